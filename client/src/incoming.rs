@@ -116,6 +116,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn long_strings_arrive_in_pieces_of_any_size() {
         let long = Value::Bulk(b"$9\r\n".repeat(LONG_BYTES / 4));
         let values = [long.clone(), Value::Int(1), Value::Array(vec![long.clone(); 2]), long];

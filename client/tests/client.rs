@@ -326,6 +326,7 @@ async fn retries_end_with_the_last_error() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn impatient_callers_get_past_a_silent_host() {
     let hellos = AtomicUsize::new(0);
     let (first, _) = serve(move |request| {
@@ -345,6 +346,7 @@ async fn impatient_callers_get_past_a_silent_host() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
     // The replies in turn, of which `cut` hangs up; a letter for each stamp, or `-`; the outcome.
     let rows = [

@@ -168,6 +168,7 @@ fn many_connections_write_at_once_and_nothing_is_lost_over_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_value_goes_in_pieces_and_comes_back_whole() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
@@ -274,6 +275,7 @@ fn clients_are_listed_killed_and_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_that_reads_nothing_is_bounded_then_closed() {
     let dir = memory_scratch();
     let node = start(dir.path(), &["--output-stall-timeout", "1", "--io-threads", "1"]);
@@ -333,6 +335,7 @@ fn slow_commands_are_kept_one_by_one_when_asked_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_keys_are_reclaimed_unless_told_not_to() {
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
@@ -350,6 +353,7 @@ fn expired_keys_are_reclaimed_unless_told_not_to() {
 
 // Promise: failures.md#at-a-start
 #[test]
+#[ignore = "slow"]
 fn a_log_without_its_pool_and_a_pool_without_its_log_are_refused() {
     let dir = scratch();
     let node = start(dir.path(), &["--epoch-ms", "5"]);

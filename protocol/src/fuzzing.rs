@@ -10,6 +10,7 @@ use crate::once::Once;
 use crate::op::{self, EntryRef};
 use crate::resp::inline_split;
 use crate::resp::{Frames, Limits, Proto, RequestDecoder, Value, ValueDecoder, Writer};
+use crate::seeds;
 
 pub use peers::{payloads, sample_payload};
 
@@ -156,16 +157,13 @@ pub fn globs(data: &[u8]) {
     }
 }
 
-/// Runs `body` with `count` rising seeds, and names the one that fails.
+/// Runs `body` with `count` rising seeds, and names the one that fails. The quick tier runs a hundredth of them.
 ///
-/// `CAIRN_SEED` repeats one. `CAIRN_SEED_FROM` gives the first, and `CAIRN_ROUNDS` another count.
+/// `CAIRN_ROUNDS` gives another count; [`crate::seeds`] has the other variables.
 pub fn rounds(count: u64, mut body: impl FnMut(&mut Rng)) {
-    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    let (first, count) = match number("CAIRN_SEED") {
-        Some(seed) => (seed, 1),
-        None => (number("CAIRN_SEED_FROM").unwrap_or(1), count),
-    };
-    for seed in (0..number("CAIRN_ROUNDS").unwrap_or(count)).map(|i| first.wrapping_add(i)) {
+    let count =
+        seeds::setting("CAIRN_ROUNDS").unwrap_or(seeds::by_tier(count.div_ceil(100), count));
+    for seed in seeds::exactly(count) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| body(&mut Rng(seed)))) {
             eprintln!("CAIRN_SEED={seed} repeats it");
             resume_unwind(panic);

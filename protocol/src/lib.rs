@@ -24,6 +24,8 @@ pub mod once;
 pub mod op;
 pub mod operation;
 pub mod resp;
+#[doc(hidden)]
+pub mod seeds;
 pub mod slot;
 pub mod slot_map;
 

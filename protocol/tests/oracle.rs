@@ -300,6 +300,7 @@ fn keys_are_those_redis_finds() {
 /// Whatever the arguments: counts of keys that are not there, none, too few for the command.
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn keys_of_any_request_are_those_redis_finds() {
     const WORDS: [&str; 7] = ["a", "0", "1", "2", "3", "-1", "store"];
     /// What 7.2 has and 7.0 has not, or takes other arguments for.

@@ -13,7 +13,7 @@ use cairn_tests::rig::faults::{all, distribution};
 use cairn_tests::rig::namespaces::Namespaces;
 use cairn_tests::rig::scene::Report;
 use cairn_tests::rig::tenants::{self, Plan};
-use cairn_tests::rng::seeds;
+use cairn_tests::rng::fresh_seed;
 
 /// The name of the rig that holds indexes, databases and artifacts against a model, and its usual rounds.
 const TENANTS: &str = "tenants/against a model";
@@ -37,7 +37,7 @@ struct Row {
 
 fn main() {
     let mut wanted =
-        Wanted { only: String::new(), rounds: None, seed: seeds(1)[0], documents: 1000 };
+        Wanted { only: String::new(), rounds: None, seed: fresh_seed(), documents: 1000 };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut value = || args.next().unwrap_or_else(|| panic!("{arg} needs a value"));

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use cairn_tests::bench::servers::in_memory;
 use cairn_tests::bench::{Table, conditions, is_wanted, median, rounds};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::Node;
 use cairn_tests::process::cpu_seconds;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -58,7 +58,7 @@ fn main() {
 
 /// Runs the program against an empty server: jobs a second, and microseconds of the server's processes for each.
 fn work(mut program: Command, address: SocketAddr, pids: &[u32], count: u32) -> [f64; 2] {
-    insist(address, &["FLUSHALL"]);
+    call_ok(address, &["FLUSHALL"]);
     program.args([address.to_string(), count.to_string()]).stdout(Stdio::piped());
     let mut running = program.spawn().expect("Python runs");
     let mut lines = BufReader::new(running.stdout.take().expect("stdout is piped")).lines();

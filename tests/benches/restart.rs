@@ -131,10 +131,11 @@ fn redis(program: &Path, keys: u64, name: &str, args: &[&str], table: &mut Table
 /// Waits until no rewrite of the AOF is under way and its last second is synced.
 fn settle(peer: &Peer) {
     let mut conn = peer.connect();
-    process::eventually(Duration::from_secs(300), || {
+    let is_settled = process::eventually(Duration::from_secs(300), || {
         let info = conn.call(&["INFO", "persistence"]).expect("redis-server answers").text();
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });
+    assert!(is_settled, "the rewrite of the AOF does not end");
     std::thread::sleep(Duration::from_secs(2));
 }
 

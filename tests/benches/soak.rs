@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_tests::rng::seeds;
+use cairn_tests::rng::{fresh_seed, seeds};
 use cairn_tests::scratch::Medium;
 use cairn_tests::soak::{Soak, Summary};
 
@@ -14,7 +14,7 @@ fn main() {
     let minutes = std::env::var("CAIRN_SOAK_MINUTES").unwrap_or_else(|_| "2".into());
     let minutes: f64 = minutes.parse().expect("CAIRN_SOAK_MINUTES is a number");
     for medium in media() {
-        for seed in seeds(1) {
+        for seed in (fresh_seed()..).take(seeds(1).len()) {
             soak(medium, Duration::from_secs_f64(minutes * 60.0), seed);
         }
     }

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, is_wanted, pour, seconds};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::{Conn, Reply};
@@ -103,7 +103,7 @@ fn at_new_leader(keys: u64) -> String {
     let mut cluster = cluster.started();
     let first = cluster.leader();
     let address = cluster.node(first).address();
-    insist(address, &DEFINITION.split(' ').collect::<Vec<_>>());
+    call_ok(address, &DEFINITION.split(' ').collect::<Vec<_>>());
     pour(address, (0..keys).map(|number| document(&mut rng, number))).expect("taken");
     let query = search(&mut rng, "@user:{u7}");
     let wanted = cluster.node(first).connect().call(&query).expect("answered");

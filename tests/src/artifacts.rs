@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::cluster::open;
-use crate::process::eventually;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
@@ -53,14 +52,13 @@ pub fn read(conn: &mut Conn, key: &str) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// The same of a node that may not answer yet.
-pub fn insist_on_reading(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
-    let mut last = Ok(None);
-    eventually(PATIENCE, || {
-        last = open(address, PATIENCE).and_then(|mut conn| read(&mut conn, key));
-        last.is_ok()
-    });
-    last.unwrap_or_else(|error| panic!("{key} at {address}: {error}"))
+/// The same on a new connection. Any error fails the test.
+#[track_caller]
+pub fn read_ok(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
+    match open(address, PATIENCE).and_then(|mut conn| read(&mut conn, key)) {
+        Ok(bytes) => bytes,
+        Err(error) => panic!("{key} at {address}: {error}"),
+    }
 }
 
 /// All files in the hot tier of the node in `dir`.
@@ -108,7 +106,7 @@ impl Sealer {
     /// newer than was sent after the number `most`.
     pub fn assert_holds(address: SocketAddr, least: u64, most: u64) {
         for last in (least + 1).saturating_sub(KEYS).max(1)..=least {
-            let bytes = insist_on_reading(address, &key_of(last))
+            let bytes = read_ok(address, &key_of(last))
                 .unwrap_or_else(|| panic!("artifact {last} is lost"));
             let number = u64::from_le_bytes(*bytes.first_chunk().expect("its number"));
             assert!(

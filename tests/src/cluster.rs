@@ -195,7 +195,7 @@ impl Cluster {
 
 /// How the data lie over shards and nodes.
 pub fn layout(address: SocketAddr) -> Value {
-    let text = insist(address, &["CAIRN.CLUSTER", "STATUS"]).text();
+    let text = call_ok(address, &["CAIRN.CLUSTER", "STATUS"]).text();
     serde_json::from_str(&text).expect("JSON")
 }
 
@@ -222,24 +222,45 @@ pub fn open(address: SocketAddr, patience: Duration) -> std::io::Result<Conn> {
     Conn::open_within(address, patience)
 }
 
-/// Repeats a call on a new connection until it is answered without an error.
-pub fn insist(address: SocketAddr, args: &[&str]) -> Reply {
+/// Stands for a connection that is refused or closed, among the errors that [`call_retrying`] retries.
+pub const DISCONNECTED: &str = "disconnected";
+
+/// Sends a command once, on a new connection.
+///
+/// # Panics
+/// On any error, and on a timeout.
+#[track_caller]
+pub fn call_ok(address: SocketAddr, args: &[&str]) -> Reply {
+    call_retrying(address, &[], args)
+}
+
+/// Sends a command, and retries it while its error begins with one of `expected`.
+///
+/// # Panics
+/// On any other error, and when an expected one persists. A timeout is never retried: that would hide a lost wake-up.
+#[track_caller]
+pub fn call_retrying(address: SocketAddr, expected: &[&str], args: &[&str]) -> Reply {
     let start = Instant::now();
     loop {
-        // Each attempt gets longer, or one that is merely slow would never end.
-        let patience = Duration::from_secs(5) + start.elapsed();
-        let answer = open(address, patience).and_then(|mut conn| conn.call(args));
-        match answer {
+        let error = match open(address, PATIENCE).and_then(|mut conn| conn.call(args)) {
             Ok(reply) if !reply.is_error() => return reply,
-            // The answer comes first, since a value may be long.
-            other => assert!(
-                start.elapsed() < PATIENCE,
-                "{other:?} is the answer to {:.200}",
-                args.join(" ")
-            ),
-        }
+            Ok(reply) => reply.text(),
+            Err(error) if is_disconnect(&error) => format!("{DISCONNECTED}: {error}"),
+            Err(error) => format!("no reply after {:?}: {error}", start.elapsed()),
+        };
+        let is_expected = expected.iter().any(|prefix| error.starts_with(prefix));
+        assert!(
+            is_expected && start.elapsed() < PATIENCE,
+            "{address} failed `{:.200}`: {error}",
+            args.join(" ")
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+fn is_disconnect(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
 }
 
 /// A connection that waits, once its node knows that.
@@ -248,7 +269,46 @@ pub fn blocked(patience: Duration, address: SocketAddr, command: &[&str]) -> Con
     let id = conn.call(&["CLIENT", "ID"]).expect("answered").text();
     conn.queue(command);
     conn.flush().expect("sent");
-    let waits = || insist(address, &["CLIENT", "LIST", "ID", &id]).text().contains("flags=b");
+    let waits = || call_ok(address, &["CLIENT", "LIST", "ID", &id]).text().contains("flags=b");
     assert!(process::eventually(patience, waits), "{command:?} at {address}");
     conn
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// A server that sends one of `replies` on each connection, and closes it.
+    fn replying(replies: &'static [&str]) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("an address");
+        std::thread::spawn(move || {
+            for (reply, mut socket) in replies.iter().zip(listener.incoming().flatten()) {
+                socket.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()]).expect("a PING");
+                socket.write_all(reply.as_bytes()).expect("the client waits");
+            }
+        });
+        address
+    }
+
+    #[test]
+    fn named_errors_are_retried() {
+        let server = replying(&["-TRYAGAIN later\r\n", "", "+PONG\r\n"]);
+        assert_eq!(call_retrying(server, &["TRYAGAIN", DISCONNECTED], &["PING"]).text(), "PONG");
+    }
+
+    #[test]
+    #[should_panic(expected = "failed `PING`: CLUSTERDOWN")]
+    fn another_error_fails_the_test() {
+        call_retrying(replying(&["-CLUSTERDOWN\r\n", "+PONG\r\n"]), &["TRYAGAIN"], &["PING"]);
+    }
+
+    #[test]
+    #[should_panic(expected = "failed `PING`: disconnected")]
+    fn a_closed_connection_fails_the_test() {
+        call_ok(replying(&["", "+PONG\r\n"]), &["PING"]);
+    }
 }

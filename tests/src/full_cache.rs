@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use crate::cluster::{Cluster, insist, open};
+use crate::cluster::{Cluster, call_ok, open};
 use crate::node::NodeOptions;
 use crate::process::eventually;
 use crate::rng::Rng;
@@ -52,7 +52,7 @@ impl FullCache {
         cluster.set("maxmemory-policy", "allkeys-lrfu");
         cluster.up_all(0..nodes);
         let create = "FT.CREATE i PREFIX 1 doc: SCHEMA t TEXT n NUMERIC";
-        insist(cluster.node(0).address(), &Vec::from_iter(create.split(' ')));
+        call_ok(cluster.node(0).address(), &Vec::from_iter(create.split(' ')));
         let (rng, commands) = (Rng::new(seed), AtomicU64::new(0));
         FullCache {
             cluster,
@@ -73,7 +73,7 @@ impl FullCache {
         let size = SIZES[(self.rounds / 4) as usize % SIZES.len()];
         let (has_snapshot, has_kill) = (self.rounds.is_multiple_of(5), self.rounds % 4 == 3);
         if has_snapshot {
-            insist(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "CREATE", "round"]);
+            call_ok(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "CREATE", "round"]);
         }
         let (bytes, commands) = (self.limit_bytes / ROUND_PART / CLIENTS, &self.commands);
         let victim = has_kill.then(|| self.rng.below(self.nodes as u64) as usize);
@@ -96,14 +96,14 @@ impl FullCache {
             self.kills += 1;
         }
         if has_snapshot {
-            insist(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "DROP", "round"]);
+            call_ok(self.cluster.node(0).address(), &["CAIRN.SNAPSHOT", "DROP", "round"]);
         }
         (0..self.nodes).for_each(|at| self.look_at(at));
     }
 
     fn look_at(&mut self, at: usize) {
         let (node, limit_bytes) = (self.cluster.node(at), self.limit_bytes);
-        insist(node.address(), &["SET", "alive", "1"]);
+        call_ok(node.address(), &["SET", "alive", "1"]);
         assert_eq!(node.info("stopped"), "", "round {}", self.rounds);
         assert_eq!(node.info("last_voided"), "", "round {}", self.rounds);
         self.pool_bytes_max = self.pool_bytes_max.max(node.number("pool_bytes"));
@@ -118,11 +118,11 @@ impl FullCache {
     pub fn settle(&self) {
         for node in (0..self.nodes).map(|at| self.cluster.node(at)) {
             let is_within = || {
-                insist(node.address(), &["SET", "alive", "1"]);
+                call_ok(node.address(), &["SET", "alive", "1"]);
                 // Evacuation may borrow two extents.
                 node.number("pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
             };
-            let info = || insist(node.address(), &["INFO", "cairn"]).text();
+            let info = || call_ok(node.address(), &["INFO", "cairn"]).text();
             assert!(eventually(PATIENCE, is_within), "round {}: {}", self.rounds, info());
         }
     }

@@ -32,6 +32,7 @@ pub mod local;
 pub mod moment;
 pub mod mount;
 pub mod node;
+pub mod node_log;
 pub mod peer;
 pub mod pools;
 pub mod ports;

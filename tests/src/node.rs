@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
+use crate::node_log::{Fault, NodeLog};
 use crate::process;
 use crate::resp::Conn;
 use crate::scratch::{Medium, Scratch};
@@ -49,10 +50,12 @@ fn build() -> PathBuf {
     let profile_dir = own.parent().and_then(Path::parent).expect("cargo runs it from deps");
     let target_dir = profile_dir.parent().expect("cargo's target directory");
     // Asked for as the README does: with other words Cargo would choose other features of what it
-    // depends on, and compile all of it again, for minutes. The node's own test has the binary built.
-    let command: &[&str] = match profile_dir.ends_with("release") {
-        true => &["build", "--release", "--bin", "cairn"],
-        false => &["test", "--no-run", "--test", "serve"],
+    // depends on, and compile all of it again, for minutes. These two tests have the binaries built.
+    let profile = profile_dir.file_name().and_then(|name| name.to_str()).expect("a profile's name");
+    let command: &[&str] = match profile {
+        "debug" => &["test", "--no-run", "--test=serve", "--test=cli"],
+        "checked" => &["test", "--no-run", "--test=serve", "--test=cli", "--profile", profile],
+        _ => &["build", "--bins", "--profile", profile],
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // What Cargo has told this program of its own package would have it compile libraries of C anew, and all
@@ -83,7 +86,7 @@ pub struct NodeOptions {
     program: Option<PathBuf>,
     args: Vec<String>,
     user: Option<u32>,
-    damaged: bool,
+    expected: Vec<Fault>,
     around: Box<Around>,
 }
 
@@ -105,7 +108,7 @@ impl NodeOptions {
             program: None,
             args,
             user: None,
-            damaged: false,
+            expected: Vec::new(),
             around: Box::default(),
         }
     }
@@ -149,9 +152,9 @@ impl NodeOptions {
         self
     }
 
-    /// Its pool was damaged on purpose; any other node fails its test when it finds damage.
-    pub fn damaged(mut self) -> NodeOptions {
-        self.damaged = true;
+    /// Allows a fault that the test causes on purpose. Any other in the node's log fails the test.
+    pub fn expecting(mut self, fault: Fault) -> NodeOptions {
+        self.expected.push(fault);
         self
     }
 
@@ -214,15 +217,14 @@ impl NodeOptions {
     /// What it said when it refused.
     pub fn try_start(&self) -> Result<Node, Refusal> {
         let mut child = self.command().spawn().expect("the cairn binary can be run");
-        let log = Arc::new(Mutex::new(String::new()));
-        collect(child.stderr.take().expect("stderr is piped"), Arc::clone(&log));
+        let log = NodeLog::collect(child.stderr.take().expect("stderr is piped"), &self.expected);
         let ready = first_line(child.stdout.take().expect("stdout is piped"));
         match ready.recv_timeout(PATIENCE) {
             Ok(line) => {
                 let address = self.around.reached_at.unwrap_or_else(|| address_in(&line));
                 Ok(Node { options: self.clone(), child, address, ready: line, log })
             }
-            Err(_) => Err(refusal(child, &log)),
+            Err(_) => Err(refusal(child, log)),
         }
     }
 }
@@ -236,23 +238,13 @@ pub struct Refusal {
     pub text: String,
 }
 
-fn refusal(mut child: Child, log: &Mutex<String>) -> Refusal {
+fn refusal(mut child: Child, mut log: NodeLog) -> Refusal {
     let status = process::wait(&mut child, PATIENCE).unwrap_or_else(|| {
         child.kill().and_then(|()| child.wait()).expect("a child of ours can be killed")
     });
-    // The collector sees the end of the pipe a moment after the process ended.
-    std::thread::sleep(Duration::from_millis(50));
-    Refusal { status, text: log.lock().expect("no collector panics").clone() }
-}
-
-fn collect(pipe: impl Read + Send + 'static, log: Arc<Mutex<String>>) {
-    std::thread::spawn(move || {
-        for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            let mut log = log.lock().expect("no reader panics");
-            log.push_str(&line);
-            log.push('\n');
-        }
-    });
+    // The test sees this fault: it is the reason for the refusal.
+    log.allow(Fault::Corruption);
+    Refusal { status, text: log.final_text() }
 }
 
 /// The first line of a pipe; the rest is read and dropped, so that the writer never blocks.
@@ -280,7 +272,7 @@ pub struct Node {
     child: Child,
     address: SocketAddr,
     ready: String,
-    log: Arc<Mutex<String>>,
+    log: NodeLog,
 }
 
 impl Node {
@@ -315,7 +307,7 @@ impl Node {
 
     /// What it logged so far.
     pub fn log(&self) -> String {
-        self.log.lock().expect("no collector panics").clone()
+        self.log.text()
     }
 
     /// Whether its log comes to say `text`: lines are written by a thread of their own, in its own time.
@@ -361,9 +353,7 @@ impl Node {
     /// Waits for it to end by itself; how it did, and what it logged.
     pub fn wait(mut self) -> (NodeOptions, ExitStatus, String) {
         let status = process::wait(&mut self.child, PATIENCE).expect("the node ends by itself");
-        // The collector sees the end of the pipe a moment after the process ended.
-        std::thread::sleep(Duration::from_millis(50));
-        (self.options.clone(), status, self.log())
+        (self.options.clone(), status, self.log.final_text())
     }
 
     /// Asks it to stop in order and waits until it has.
@@ -381,9 +371,6 @@ impl Drop for Node {
         let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("--- log of the node on {} ---\n{}", self.address, self.log());
-        } else {
-            let unharmed = self.options.damaged || !self.log().contains(" is damaged");
-            assert!(unharmed, "the node on {} found damage:\n{}", self.address, self.log());
         }
     }
 }

@@ -3,6 +3,8 @@
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+pub use cairn_protocol::seeds::setting;
+
 /// The kernel counts processor time for user space in hundredths of a second, on every Linux.
 const TICKS_A_SECOND: f64 = 100.0;
 
@@ -71,27 +73,17 @@ pub fn wait(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
     }
 }
 
-/// The first words of a test that fails because it waited too long. `.ci/again` runs such a test once more, alone.
-const LATE: &str = "late: ";
-
-/// Waits until `condition` holds, for at most `patience`. Returns whether it does.
-///
-/// A busy machine makes a condition hold late, and a lost write never. So this waits for as long again, and says if
-/// the condition was only late.
-pub fn eventually(patience: Duration, mut condition: impl FnMut() -> bool) -> bool {
+/// Polls `condition` until it holds or `timeout` has passed. Returns whether it holds.
+#[must_use]
+pub fn eventually(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
-    let mut is_late = false;
     while !condition() {
-        if start.elapsed() > patience * 2 {
+        if start.elapsed() > timeout {
             return false;
         }
-        is_late = start.elapsed() > patience;
         std::thread::sleep(Duration::from_millis(10));
     }
-    if is_late {
-        eprintln!("{LATE}it held after {:?}, not within {patience:?}", start.elapsed());
-    }
-    !is_late
+    true
 }
 
 /// Asserts that something took no longer than it may.
@@ -100,7 +92,7 @@ pub fn eventually(patience: Duration, mut condition: impl FnMut() -> bool) -> bo
 /// When it did.
 #[track_caller]
 pub fn assert_in_time(took: Duration, limit: Duration) {
-    assert!(took < limit, "{LATE}it took {took:?}, not {limit:?}");
+    assert!(took < limit, "it took {took:?}, not {limit:?}");
 }
 
 /// How many files this process may have open.
@@ -109,10 +101,4 @@ pub fn open_files_max() -> u64 {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let soft = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     soft.unwrap_or(1024)
-}
-
-/// The number in a variable of the environment, if that is set.
-pub fn setting<T: std::str::FromStr>(variable: &str) -> Option<T> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }

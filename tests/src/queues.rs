@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::cluster::insist;
+use crate::cluster::call_ok;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
@@ -155,8 +155,8 @@ impl Queues {
     pub fn start(addresses: Vec<SocketAddr>, each: usize, seed: u64) -> Queues {
         for number in 0..QUEUES {
             let stream = name("stream", number);
-            insist(addresses[0], &["DEL", &stream]);
-            insist(addresses[0], &["XGROUP", "CREATE", &stream, GROUP, "0", "MKSTREAM"]);
+            call_ok(addresses[0], &["DEL", &stream]);
+            call_ok(addresses[0], &["XGROUP", "CREATE", &stream, GROUP, "0", "MKSTREAM"]);
         }
         let pushers = addresses.len();
         let shared = Arc::new(Shared {
@@ -271,7 +271,7 @@ impl Done {
 /// All that was moved.
 fn moved(address: SocketAddr) -> Vec<String> {
     let lists = (0..QUEUES).map(|number| format!("{}:moved", name("list", number)));
-    let items = lists.map(|list| insist(address, &["LRANGE", &list, "0", "-1"]));
+    let items = lists.map(|list| call_ok(address, &["LRANGE", &list, "0", "-1"]));
     items.flat_map(|reply| reply.items().iter().map(Reply::text).collect::<Vec<_>>()).collect()
 }
 
@@ -280,14 +280,14 @@ fn left(address: SocketAddr) -> Vec<String> {
     let mut left = Vec::new();
     let texts = |reply: Reply| reply.items().iter().map(Reply::text).collect::<Vec<_>>();
     for number in 0..QUEUES {
-        left.extend(texts(insist(address, &["LRANGE", &name("list", number), "0", "-1"])));
-        left.extend(texts(insist(address, &["ZRANGE", &name("zset", number), "0", "-1"])));
+        left.extend(texts(call_ok(address, &["LRANGE", &name("list", number), "0", "-1"])));
+        left.extend(texts(call_ok(address, &["ZRANGE", &name("zset", number), "0", "-1"])));
         let stream = name("stream", number);
-        let groups = insist(address, &["XINFO", "GROUPS", &stream]);
+        let groups = call_ok(address, &["XINFO", "GROUPS", &stream]);
         let group = groups.items()[0].items().chunks_exact(2);
         let mut last = group.filter(|pair| pair[0].text() == "last-delivered-id");
         let last = format!("({}", last.next().expect("each group has one")[1].text());
-        let entries = insist(address, &["XRANGE", &stream, &last, "+"]);
+        let entries = call_ok(address, &["XRANGE", &stream, &last, "+"]);
         left.extend(entries.items().iter().map(|entry| entry.items()[1].items()[1].text()));
     }
     left

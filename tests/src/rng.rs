@@ -1,6 +1,6 @@
 //! Random numbers that a seed repeats.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::hash::{BuildHasher, RandomState};
 
 use crate::process::setting;
 
@@ -44,18 +44,13 @@ impl Rng {
     }
 }
 
-/// The seeds to try: the one in `CAIRN_SEED`, or as many as `CAIRN_SEEDS` says, else `usual`, from
-/// `CAIRN_SEED_FROM` or a start that differs each time. A test prints the seed with whatever fails.
-pub fn seeds(usual: u64) -> Vec<u64> {
-    if let Some(seed) = setting("CAIRN_SEED") {
-        return vec![seed];
-    }
-    let first = setting("CAIRN_SEED_FROM").unwrap_or_else(clock_seed);
-    (0..setting("CAIRN_SEEDS").unwrap_or(usual)).map(|i| first.wrapping_add(i)).collect()
+/// The seeds of a test that runs `full` of them in the full tier: see [`cairn_protocol::seeds`].
+pub fn seeds(full: u64) -> Vec<u64> {
+    cairn_protocol::seeds::seeds(full).collect()
 }
 
-#[allow(clippy::disallowed_methods)] // The one place where a test run differs from the last one.
-fn clock_seed() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Rng::new(since.as_nanos() as u64).below(1 << 40)
+/// The seed of a long run: the one in `CAIRN_SEED` or `CAIRN_SEED_FROM`, or a new one each time.
+pub fn fresh_seed() -> u64 {
+    let given = setting("CAIRN_SEED").or_else(|| setting("CAIRN_SEED_FROM"));
+    given.unwrap_or_else(|| RandomState::new().hash_one(()) >> 24)
 }

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
 
 /// A program that a test cannot do without.
 ///
@@ -48,8 +47,6 @@ pub fn python_with_all(base: &Path, requirements: &Path, imports: &str) -> PathB
 }
 
 fn python_env(base: &Path, name: &str, install: &[&str], imports: &str) -> PathBuf {
-    static MAKING: OnceLock<std::sync::Mutex<()>> = OnceLock::new();
-    let alone = MAKING.get_or_init(Default::default).lock();
     let env = base.join(format!("python-{name}"));
     let python = env.join("bin/python3");
     let import = format!("import {imports}");
@@ -59,6 +56,10 @@ fn python_env(base: &Path, name: &str, install: &[&str], imports: &str) -> PathB
     if let Some(python) = made_before.filter(|python| importable(python)) {
         return python;
     }
+    // Tests in other threads and processes may need the same environment.
+    std::fs::create_dir_all(base).expect("a directory for environments");
+    let lock = std::fs::File::create(base.join("python.lock")).expect("a lock file");
+    lock.lock().expect("the file system has locks");
     if !importable(&python) {
         let pip = ["-m", "pip", "install", "-q", "--disable-pip-version-check"];
         let made = quiet(Command::new("python3").args(["-m", "venv"]).arg(&env))
@@ -66,7 +67,6 @@ fn python_env(base: &Path, name: &str, install: &[&str], imports: &str) -> PathB
         let install = install.join(" ");
         assert!(made && importable(&python), "`pip install {install}` fails in {}", env.display());
     }
-    drop(alone);
     python
 }
 

@@ -19,14 +19,16 @@ import redis
 import cairn_kv
 
 REDIS = shutil.which("redis-server")
-# The one reason for a skip that CI accepts.
 NOT_IN_REDIS = "redis-server lacks this feature"
+# The reasons for a skip that CI accepts. `tests/long` runs the tests that need PyTorch.
+ACCEPTED_SKIPS = [NOT_IN_REDIS, *(["import 'torch'"] if "WITHOUT_TORCH" in os.environ else [])]
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, Any, Any]:
     report = yield
-    if report.skipped and "CI" in os.environ and NOT_IN_REDIS not in str(report.longrepr):
+    is_accepted = any(reason in str(report.longrepr) for reason in ACCEPTED_SKIPS)
+    if report.skipped and "CI" in os.environ and not is_accepted:
         report.outcome = "failed"
         report.longrepr = f"CI must run this test: {report.longrepr}"
     return report
@@ -36,12 +38,21 @@ def pytest_runtest_makereport() -> Generator[None, Any, Any]:
 pytest_make_collect_report = pytest_runtest_makereport
 
 
+@contextmanager
+def _checked_server(directory: Path, options: list[str]) -> Iterator[str]:
+    """A Cairn that must not abort any operation, as it does after a panic."""
+    with cairn_kv.server(directory, options=options) as url:
+        yield url
+        with redis.Redis.from_url(url) as client:
+            assert not client.info("everything")["last_voided"]
+
+
 @pytest.fixture(scope="session", params=["cairn", "redis"])
 def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A server that all tests share: they keep to prefixes of their own."""
     directory = tmp_path_factory.mktemp(request.param)
     if request.param == "cairn":
-        with cairn_kv.server(directory, options=["--memory", "256mb"]) as found:
+        with _checked_server(directory, options=["--memory", "256mb"]) as found:
             yield found
     else:
         with redis_server(directory) as found:
@@ -51,7 +62,7 @@ def url(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 @pytest.fixture(scope="session")
 def near_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A Cairn whose clients read in place."""
-    with cairn_kv.server(tmp_path_factory.mktemp("near"), options=["--memory", "512mb"]) as found:
+    with _checked_server(tmp_path_factory.mktemp("near"), options=["--memory", "512mb"]) as found:
         yield found
 
 
@@ -59,7 +70,7 @@ def near_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def far_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A Cairn that has only TCP, as on another machine."""
     options = ["--memory", "512mb", "--unixsocket", "no"]
-    with cairn_kv.server(tmp_path_factory.mktemp("far"), options=options) as found:
+    with _checked_server(tmp_path_factory.mktemp("far"), options=options) as found:
         yield found
 
 

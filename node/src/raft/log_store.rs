@@ -468,6 +468,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn openrafts_own_suite_passes_on_every_kind_of_log() {
         // Side by side, for the suite sleeps.
         std::thread::scope(|threads| {

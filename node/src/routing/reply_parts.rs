@@ -241,6 +241,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_long_reply_comes_in_pieces_and_leaves_nothing_behind() {
         let rests = PendingReplies::default();
         for len in [0, 1, FIRST_BYTES, FIRST_BYTES + 1, FIRST_BYTES + PIECE_BYTES, 20 << 20] {

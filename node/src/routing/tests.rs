@@ -424,6 +424,7 @@ fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
 /// A member of an older build would stop at that. Of one that is gone nobody knows.
 // Promise: consistency.md#expiry-and-clocks
 #[test]
+#[ignore = "slow"]
 fn a_clock_is_not_set_back_before_every_member_knows_how() {
     let scene = ahead();
     let [one, other] = OTHERS;
@@ -472,6 +473,7 @@ fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
 /// One of an older build would go on refusing what the others take: it stops there instead, so it is waited
 /// for, and so is one that nobody has heard of.
 #[test]
+#[ignore = "slow"]
 fn the_limit_is_filled_once_every_member_knows_how() {
     let scene = Scene::new();
     scene.lead();
@@ -575,6 +577,7 @@ fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
 /// answered on, however many there are.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
+#[ignore = "slow"]
 fn a_member_that_applies_for_long_goes_on_answering() {
     let scene = Scene::new();
     scene.follow(5, Some(id(0, 0)), 0, vec![blank(5, 1)]);
@@ -641,6 +644,7 @@ fn by_hand(disk: &CrashDisk) -> Arc<Log> {
 
 /// It has the leader's entry, but in the page cache perhaps: the leader must not count on it yet.
 #[test]
+#[ignore = "slow"]
 fn a_member_answers_for_its_log_once_that_is_durable() {
     let scene = Scene::with(|_| by_hand(&left_by_a_kill()));
     let vote = WireVote { term: Term(5), node: Some(OTHERS[0]), committed: true };
@@ -808,6 +812,7 @@ fn watch_looks_for_a_leader() {
 
 /// A leader whose followers are there and take nothing cannot tell what is agreed.
 #[test]
+#[ignore = "slow"]
 fn reads_of_a_leader_that_cannot_agree_end() {
     let scene = Scene::new();
     scene.manners().full = BTreeSet::from(OTHERS);
@@ -822,6 +827,7 @@ fn reads_of_a_leader_that_cannot_agree_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
     let scene = Scene::new();
     let remote = RemoteShard::new(ShardId(3), Arc::clone(&scene.replica));
@@ -846,6 +852,7 @@ fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
 /// What it could not agree on would leave its client in the dark. Who comes when there has been no
 /// leader for long is told at once.
 #[test]
+#[ignore = "slow"]
 fn a_leader_that_nobody_answers_begins_nothing() {
     let scene = Scene::new();
     scene.lead();
@@ -874,6 +881,7 @@ fn a_leader_that_nobody_answers_begins_nothing() {
 
 /// One that has no room for the pool does not keep others from joining.
 #[test]
+#[ignore = "slow"]
 fn a_newcomer_that_takes_nothing_is_given_up() {
     let scene = Scene::new();
     scene.lead();
@@ -915,6 +923,7 @@ fn leadership_is_handed_to_one_that_is_there() {
 /// One that is being sent a pool would have the others vote anew, and the pool start from the beginning: again
 /// and again, where its node is the one that should lead.
 #[test]
+#[ignore = "slow"]
 fn leadership_is_handed_to_none_that_lacks_much() {
     let scene = Scene::new();
     scene.lead();

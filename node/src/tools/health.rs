@@ -214,6 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn a_node_that_says_nothing_is_said_to_say_nothing() {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = silent.local_addr().expect("an address").port();

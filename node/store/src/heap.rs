@@ -395,9 +395,10 @@ impl Heap {
 pub(crate) mod testing {
     use super::Heap;
     use crate::alloc::Alloc;
-    pub(crate) use crate::log::crash_disk::{Rng, seeds};
+    pub(crate) use crate::log::crash_disk::Rng;
     use crate::media::HeapMedia;
     use crate::persist::Mem;
+    pub(crate) use cairn_protocol::seeds::seeds;
     use std::sync::Arc;
 
     /// A heap of 64 MiB in epoch 1.

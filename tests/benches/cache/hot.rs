@@ -1,7 +1,7 @@
 //! In 256 MB, 300,000 keys are read, then 250,000 new ones are written, again and again.
 
 use cairn_tests::bench::Table;
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::hot_keys::HotKeys;
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -48,7 +48,7 @@ pub(crate) fn measure() {
     LOAD.run(addresses[leader], 0..ROUNDS);
     cluster.kill9(leader);
     let other = addresses[(leader + 1) % 3];
-    insist(other, &["SET", "led", "again"]);
+    call_ok(other, &["SET", "led", "again"]);
     row("cairn", "at a new leader", missed_at(other), 1);
     table.print();
 }

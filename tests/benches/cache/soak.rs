@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use cairn_tests::full_cache::FullCache;
 use cairn_tests::process::setting;
-use cairn_tests::rng::seeds;
+use cairn_tests::rng::fresh_seed;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 
 pub(crate) fn measure() {
     let minutes = setting("CAIRN_SOAK_MINUTES").unwrap_or(60);
-    let (seed, start) = (seeds(1)[0], Instant::now());
+    let (seed, start) = (fresh_seed(), Instant::now());
     let mut caches =
         [false, true].map(|is_cluster| FullCache::start(is_cluster, LIMIT_BYTES, seed));
     while start.elapsed() < Duration::from_mins(minutes) {

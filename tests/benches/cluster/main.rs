@@ -31,7 +31,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use cairn_tests::bench::{self, Table, conditions, is_wanted, median, rounds, seconds};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::load::{self, Command, Open, Sample, Shape, key, resp};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::rng;
@@ -46,7 +46,7 @@ const KEYS: u64 = 100_000;
 const ETCD_REMEDY: &str = "apt-get install etcd-server";
 
 fn main() {
-    let seed = rng::seeds(1)[0];
+    let seed = rng::fresh_seed();
     println!("Keys are drawn from CAIRN_SEED={seed}.");
     for (name, medium) in [("three-memory", Medium::Memory), ("three-file", Medium::File)] {
         if is_wanted(name) {
@@ -160,7 +160,7 @@ fn three(medium: Medium, seed: u64) {
     let leader = cluster.leader();
     let addresses = [cluster.node(leader), cluster.node((leader + 1) % 3)].map(Node::address);
     // Once it takes a write there is nothing to wait for.
-    addresses.iter().for_each(|address| drop(insist(*address, &["SET", "ready", "1"])));
+    addresses.iter().for_each(|address| drop(call_ok(*address, &["SET", "ready", "1"])));
     let etcd = Etcd::start(&etcd, dirs[1].path());
     let etcd_at = etcd.leader_and_follower();
     let redis = Replicated::start(&redis, dirs[2].path(), medium);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_protocol::slot::slot_of;
 use cairn_tests::bench::{self, Table, median};
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout};
 use cairn_tests::load::{self, Command, Sample, Shape};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::peer::Peer;
@@ -58,7 +58,7 @@ impl Clients {
             Clients::At(address) => address,
             Clients::OfCluster(address) => return masters(address),
             Clients::ByRole(all, role) => {
-                let has_it = |at: &SocketAddr| insist(*at, &["ROLE"]).items()[0].text() == role;
+                let has_it = |at: &SocketAddr| call_ok(*at, &["ROLE"]).items()[0].text() == role;
                 all.into_iter().find(has_it).expect("a node has that role")
             }
         };
@@ -68,7 +68,7 @@ impl Clients {
 
 fn masters(address: SocketAddr) -> Vec<(SocketAddr, Rc<[u64]>)> {
     let mut ports = vec![0; SLOTS];
-    for range in insist(address, &["CLUSTER", "SLOTS"]).items() {
+    for range in call_ok(address, &["CLUSTER", "SLOTS"]).items() {
         let [from, to, master, ..] = range.items() else { panic!("{range:?}") };
         let [from, to, port] = [from, to, &master.items()[1]].map(|it| it.int().expect("a number"));
         ports[from as usize..=to as usize].fill(port as u16);
@@ -183,25 +183,25 @@ impl Field {
             let peer = Peer::start(program, dir.path(), &args);
             let (address, port) = (peer.address(), peer.address().port().to_string());
             for (other, _) in &peers {
-                insist(*other, &["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
+                call_ok(*other, &["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
             }
             peers.push((address, peer.pid()));
             self.running.push((Box::new(peer), dir));
         }
         for (shard, three) in peers.chunks(3).enumerate() {
             let [from, end] = [shard, shard + 1].map(|shard| shard * SLOTS / REDIS_SHARDS);
-            insist(
+            call_ok(
                 three[0].0,
                 &["CLUSTER", "ADDSLOTSRANGE", &from.to_string(), &(end - 1).to_string()],
             );
-            let master = insist(three[0].0, &["CLUSTER", "MYID"]).text();
+            let master = call_ok(three[0].0, &["CLUSTER", "MYID"]).text();
             for (replica, _) in &three[1..] {
-                insist(*replica, &["CLUSTER", "REPLICATE", &master]);
+                call_ok(*replica, &["CLUSTER", "REPLICATE", &master]);
             }
         }
         let is_ready = |(address, _): &(SocketAddr, u32)| {
-            insist(*address, &["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
-                && !insist(*address, &["INFO", "replication"]).text().contains("status:down")
+            call_ok(*address, &["CLUSTER", "INFO"]).text().contains("cluster_state:ok")
+                && !call_ok(*address, &["INFO", "replication"]).text().contains("status:down")
         };
         assert!(eventually(PATIENCE, || peers.iter().all(is_ready)), "Redis Cluster does not form");
         let pids: Vec<u32> = peers.iter().map(|(_, pid)| *pid).collect();

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{Table, conditions, is_wanted};
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, insist, layout};
+use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{cpu_seconds, eventually};
 use cairn_tests::resp::Conn;
@@ -103,14 +103,14 @@ fn with_keys(scratch: &Scratch, keys: u64, shards: &str) -> Node {
 fn spread(keys: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let node = with_keys(&scratch, keys, "1");
-    insist(node.address(), &["DEBUG", "POPULATE", &keys.to_string(), "key", "100"]);
+    call_ok(node.address(), &["DEBUG", "POPULATE", &keys.to_string(), "key", "100"]);
     let mut writing = Writing::begin(&[node.address()], keys);
     std::thread::sleep(Duration::from_secs(1));
     writing.lap();
     std::thread::sleep(AT_REST);
     let (before, _) = writing.lap();
     let start = Instant::now();
-    insist(node.address(), &["CAIRN.CLUSTER", "SHARDS", "16"]);
+    call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "16"]);
     await_spread(node.address(), 16, PATIENCE);
     let (took, (during, longest_ms)) = (start.elapsed(), writing.lap());
     writing.end();
@@ -143,7 +143,7 @@ fn restart(keys: u64) {
     // Some of each shard.
     for n in 0..1000 {
         let key = format!("key:{}", n * (16 * keys / 1000));
-        assert_eq!(insist(node.address(), &["STRLEN", &key]).int(), Some(100));
+        assert_eq!(call_ok(node.address(), &["STRLEN", &key]).int(), Some(100));
     }
     println!(
         "16 shards with {keys} keys each after kill -9: ready in {:.2} s, and all of them answer after \

@@ -1,4 +1,5 @@
 //! `#[needs(redis, python)]` above `#[test]` ignores the test, with the reason, where the machine lacks one of them.
+//! A test that needs root or pip is always ignored. `tests/full` runs ignored tests too.
 //!
 //! The machine is asked when the test is compiled. A macro does that and no build script, so the product is never
 //! compiled again for it. `touch tests/needs/src/lib.rs` has the next build ask again.
@@ -15,9 +16,10 @@ use proc_macro::TokenStream;
 pub fn needs(names: TokenStream, test: TokenStream) -> TokenStream {
     static PROBED: Mutex<BTreeMap<String, (bool, &str)>> = Mutex::new(BTreeMap::new());
     // A `#[test]` above this attribute has been expanded already, and would not see `#[ignore]`.
-    let is_test = |token: String| token.starts_with("[test]") || token.starts_with("[tokio::test");
-    let mut tokens = test.clone().into_iter().map(|token| token.to_string().replace(' ', ""));
-    assert!(tokens.any(is_test), "put #[needs] above #[test]");
+    let has_attribute = |start: &str| {
+        test.clone().into_iter().any(|token| token.to_string().replace(' ', "").starts_with(start))
+    };
+    assert!(has_attribute("[test]") || has_attribute("[tokio::test"), "put #[needs] above #[test]");
     let mut probed = PROBED.lock().unwrap_or_else(PoisonError::into_inner);
     let mut missing = Vec::new();
     for name in names.to_string().split(',').map(str::trim) {
@@ -26,15 +28,14 @@ pub fn needs(names: TokenStream, test: TokenStream) -> TokenStream {
             missing.push(what);
         }
     }
-    if missing.is_empty() {
+    if missing.is_empty() || has_attribute("[ignore") {
         return test;
     }
-    // `.ci/again` knows these tests by the reason's first word.
     let ignore = format!("#[ignore = \"needs {}\"]", missing.join("; "));
     [ignore.parse().expect("an attribute"), test].into_iter().collect()
 }
 
-/// Whether the machine has it, and what to call it. No probe changes the machine.
+/// Whether the quick tier may count on it, and what to call it. No probe changes the machine.
 fn probe(name: &str) -> (bool, &'static str) {
     match name {
         "chromium" => (has("chromium"), "chromium"),
@@ -46,23 +47,16 @@ fn probe(name: &str) -> (bool, &'static str) {
             holds(r#"stat -f -c %T "${TMPDIR:-/tmp}" | grep -vE 'tmpfs|ramfs'"#),
             "TMPDIR on a disk",
         ),
-        "ext4" => (
-            has("mkfs.ext4") && has("fsfreeze") && holds("test -w /dev/loop-control"),
-            "loop devices, mkfs.ext4 and fsfreeze",
-        ),
+        "ext4" => (false, "loop devices, mkfs.ext4 and fsfreeze"),
         "faketime" => {
             (holds("test -f /usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"), "faketime")
         }
         "ipv6" => (holds("grep -E '^0{31}1 ' /proc/net/if_inet6"), "the address ::1"),
-        "mount" => (holds("unshare --mount true"), "the right to mount"),
-        "namespaces" => (
-            holds("unshare --mount --net ip link add type veth"),
-            "ip, and the right to make network namespaces",
-        ),
-        "overlayfs" => (holds("grep -w overlay /proc/filesystems"), "overlayfs"),
+        "mount" => (false, "the right to mount"),
+        "namespaces" => (false, "ip, and the right to make network namespaces"),
+        "overlayfs" => (false, "overlayfs"),
         "promtool" => (has("promtool"), "promtool"),
-        // The tests install the packages that they import.
-        "python" => (holds("python3 -c 'import ensurepip'"), "python3 with venv"),
+        "python" => (false, "packages from pip"),
         "recordings" => (
             holds("cd -P ../../../shared && ls json/replies.jsonl.gz search/replies.jsonl.gz"),
             "the recordings in ../shared",
@@ -71,10 +65,10 @@ fn probe(name: &str) -> (bool, &'static str) {
         "redis_tools" => {
             (has("redis-cli") && has("redis-benchmark"), "redis-cli and redis-benchmark")
         }
-        "root" => (holds("test $(id -u) = 0"), "root"),
+        "root" => (false, "root"),
         "strace" => (has("strace"), "strace"),
         "unicode_17" => (char::UNICODE_VERSION == (17, 0, 0), "a compiler with Unicode 17"),
-        "xfs" => (has("mkfs.xfs"), "mkfs.xfs"),
+        "xfs" => (false, "mkfs.xfs"),
         _ => panic!("tests/needs has no probe for `{name}`"),
     }
 }

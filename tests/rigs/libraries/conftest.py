@@ -103,6 +103,9 @@ class Nodes:
         for process in self._processes.values():
             process.kill()
             process.wait()
+        for log in self._directory.glob("*.log"):
+            text = log.read_text(errors="replace")
+            assert " panicked" not in text and " is void" not in text, text
 
 
 def _leads(port: int) -> bool:

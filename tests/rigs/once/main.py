@@ -127,6 +127,9 @@ def main() -> None:
             rig.fault(number, adds_shard=number % FAULTS_PER_SHARD == (1 if given.short else 5))
         if not rig.judge():
             raise RigError("a client saw an error, or a command did not count once")
+        for log in logs.glob("*.log"):
+            if any(fault in log.read_bytes() for fault in (b" panicked", b" is void")):
+                raise RigError(f"{log.name} reports a panic or an aborted operation")
     except RigError as error:
         sys.exit(f"FAILED with seed {given.seed}: {error}. The nodes' logs are in {logs}.")
     shutil.rmtree(logs)

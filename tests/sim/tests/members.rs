@@ -261,6 +261,7 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
 /// A log that takes no vote ends the member's openraft: its process must hear of it.
 // Promise: failures.md#a-member-that-stops-by-itself
 #[test]
+#[ignore = "slow"]
 fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
     let Three { runtime: _runtime, network, mut nodes, _dirs, .. } = Three::start();
     let fallen = nodes.remove(leader(&nodes));
@@ -280,6 +281,7 @@ fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
 /// is asked to whoever does.
 // Promise: failures.md#a-member-that-stops-by-itself
 #[test]
+#[ignore = "slow"]
 fn a_member_that_was_halted_says_why_and_then_forwards() {
     let three = Three::start();
     let at = leader(&three.nodes);
@@ -381,6 +383,7 @@ fn random_reads_of_a_pipeline_differ() {
 /// A long value is read aside, from a root that is pinned: what the same pipeline reads behind it is
 /// not older.
 #[test]
+#[ignore = "slow"]
 fn reads_of_a_pipeline_do_not_go_backwards() {
     let three = Three::start();
     let at = leader(&three.nodes);
@@ -408,6 +411,7 @@ fn reads_of_a_pipeline_do_not_go_backwards() {
 /// where it stopped.
 // Promise: failures.md#a-member-that-was-away
 #[test]
+#[ignore = "slow"]
 fn a_pool_goes_on_where_it_was_cut_off_although_much_is_written() {
     const PASS: u64 = 3;
     let three = Three::start();

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use cairn_tests::cluster::{blocked, insist};
+use cairn_tests::cluster::{blocked, call_ok};
 use cairn_tests::generate::{Step, stream};
 use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -52,7 +53,7 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
             conn.call_all(&std::mem::take(&mut pipeline)).expect("answered");
         }
         if let Some(mut client) = waiting.pop_if(|_| number > STEPS / 4) {
-            insist(node.address(), &["RPUSH", "in", "job"]);
+            call_ok(node.address(), &["RPUSH", "in", "job"]);
             client.receive().expect("answered");
         }
     }
@@ -66,9 +67,10 @@ fn a_lone_node_holds_what_the_replay_of_its_log_makes() {
         println!("CAIRN_SEED={seed}");
         let scratch = Scratch::new(if seed % 4 == 3 { Medium::File } else { Medium::Memory });
         let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
+        let options = options.expecting(Fault::Panic).expecting(Fault::AbortedOperation);
         let node = options.env("TEST_CAIRN_PANIC_AT", "poison").start();
-        let digest = |node: &Node| insist(node.address(), &["DEBUG", "DIGEST"]).text();
-        insist(node.address(), &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
+        let digest = |node: &Node| call_ok(node.address(), &["DEBUG", "DIGEST"]).text();
+        call_ok(node.address(), &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
         // A void ends an epoch, and leaves less to replay.
         let _open = write_a_history(&node, seed, seed % 4 == 0);
         let index: u64 = node.info("raft_applied_index").parse().expect("a number");
@@ -87,6 +89,6 @@ fn recover(dir: &std::path::Path, index: u64) -> u64 {
     let first = all.expect("it opens").swap_remove(0);
     assert!(first.found.replayed_entries > 0 && first.found.halted.is_none(), "{:?}", first.found);
     let last = first.engine.store().applied().1.0;
-    assert_eq!(last, index, "late: the node has logged something by itself meanwhile");
+    assert_eq!(last, index, "the node has logged something by itself meanwhile");
     cairn_engine::state_hash(first.engine.store().view()).expect("it can be read")
 }

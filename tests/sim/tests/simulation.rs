@@ -2,12 +2,13 @@
 //!
 //! `CAIRN_SEED=n` repeats one run and shows what happened in it, `CAIRN_SCHEDULES=n` runs that many,
 //! `CAIRN_SCENE` and `CAIRN_BUG` name the only ones that are wanted:
-//! `CAIRN_SCHEDULES=5000 cargo test --release -p cairn-sim --test simulation -- --nocapture`.
+//! `CAIRN_SCHEDULES=5000 cargo test --release -p cairn-sim --test simulation -- --include-ignored --skip how_often`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
+use cairn_protocol::seeds::{exactly, setting};
 use cairn_sim::bugs::Bug;
 use cairn_sim::operations::{Fault, Kind};
 use cairn_sim::plan::Plan;
@@ -15,14 +16,19 @@ use cairn_sim::scenes::Scene;
 use cairn_sim::workloads::Workload;
 use cairn_sim::{Outcome, run};
 use cairn_store::log::LogKind;
-use cairn_tests::rng::seeds;
+use cairn_tests::rng;
 
-/// The runs of a test where nobody says otherwise. A limit of time would give a faster machine other seeds.
-const USUAL: u64 = 5;
+/// The runs of a test in the full tier. A time limit would give a faster machine other seeds.
+const USUAL: u64 = 10;
 
 /// How many runs are wanted, if somebody says so.
 fn wanted() -> Option<u64> {
-    std::env::var("CAIRN_SCHEDULES").ok().map(|text| text.parse().expect("a number of runs"))
+    setting("CAIRN_SCHEDULES")
+}
+
+/// The seeds of a test that has `full` runs in the full tier.
+fn seeds(full: u64) -> Vec<u64> {
+    wanted().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
 }
 
 /// Whether it is the one that a variable names, or none is named.
@@ -36,7 +42,7 @@ fn sum(total: &mut BTreeMap<&'static str, u64>, outcome: &Outcome) {
 
 #[test]
 fn a_calm_cluster_elects_once_and_answers_everything() {
-    for seed in seeds(3) {
+    for seed in rng::seeds(3) {
         let outcome = run(Plan::calm(seed));
         assert!(outcome.failure.is_none(), "{}", outcome.failure.unwrap_or_default());
         let count = |what| outcome.counts.get(what).copied().unwrap_or(0);
@@ -57,12 +63,14 @@ fn busy(clients: u64, workload: Option<Workload>) -> BTreeMap<&'static str, u64>
 }
 
 #[test]
+#[ignore = "slow"]
 fn busy_clients_share_the_entry_of_a_round_trip() {
     let counts = busy(8, None);
     assert!(counts["entries applied"] < counts["writes acknowledged"] * 7 / 10);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_busy_writer_costs_less_than_an_append_for_each_follower() {
     let counts = busy(0, Some(Workload::FullCache));
     assert!(counts["appends"] < counts["entries applied"] * 2);
@@ -70,10 +78,11 @@ fn a_busy_writer_costs_less_than_an_append_for_each_follower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_runs_of_a_seed_are_the_same() {
     let short = |seed| Plan { chaos: Duration::from_secs(2), ..Plan::draw(seed) }.spread();
     let spread = fixed(wanted().unwrap_or(1)).into_iter().map(short);
-    for plan in seeds(3).into_iter().map(Plan::draw).chain(spread) {
+    for plan in rng::seeds(5).into_iter().map(Plan::draw).chain(spread) {
         let (seed, plan) = (plan.seed, Plan { keeps_events: true, ..plan });
         let (one, other) = (run(plan.clone()), run(plan));
         let differs = one.events.iter().zip(&other.events).find(|(one, other)| one != other);
@@ -116,6 +125,7 @@ fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
     // These runs are long, so the usual test has time for few. It takes the same ones each time.
     let is_chosen = wanted().is_some() || std::env::var_os("CAIRN_SEED").is_some();
@@ -125,6 +135,7 @@ fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
 
 // Promise: consistency.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn nothing_is_lost_where_one_promise_counts() {
     for scene in Scene::ALL.into_iter().filter(|scene| is_named("CAIRN_SCENE", scene)) {
         println!("{scene:?}");
@@ -144,12 +155,14 @@ fn interrupt(kind: Kind) {
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_rollback_is_executed_once_or_not_at_all() {
     interrupt(Kind::Rollback);
 }
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_flush_is_executed_once_or_not_at_all() {
     interrupt(Kind::Flush);
     interrupt(Kind::FlushDuringMigration);
@@ -157,6 +170,7 @@ fn an_interrupted_flush_is_executed_once_or_not_at_all() {
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
     interrupt(Kind::Create);
     interrupt(Kind::Drop);
@@ -164,40 +178,47 @@ fn an_interrupted_snapshot_is_in_all_shards_or_in_none() {
 
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
+#[ignore = "slow"]
 fn replicas_have_the_same_documents_and_indexes_whatever_goes_wrong() {
     run_with(Workload::Documents, "documents and indexes changed");
 }
 
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn no_write_comes_between_the_commands_of_a_script_whatever_goes_wrong() {
     run_with(Workload::Scripts, "writes acknowledged");
 }
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn replicas_evict_the_same_keys_whatever_goes_wrong() {
     run_with(Workload::FullCache, "writes into a full cache");
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_job_goes_to_one_waiting_worker_whatever_goes_wrong() {
     run_with(Workload::Jobs, "waits in line");
 }
 
 // Promise: consistency.md#each-command-once
 #[test]
+#[ignore = "slow"]
 fn each_command_is_executed_once_whatever_goes_wrong() {
     run_with(Workload::Counters, "pipelines counted");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_staged_write_is_done_whole_or_not_at_all_whatever_goes_wrong() {
     run_with(Workload::Staged, "writes staged");
 }
 
 /// Its scripts keep their trials, and its stages are applied in place.
 #[test]
+#[ignore = "slow"]
 fn a_lone_node_loses_nothing_whatever_goes_wrong() {
     use Workload::{Counters, Documents, FullCache, Jobs, Scripts, Staged};
     let mut counts = BTreeMap::new();
@@ -213,6 +234,7 @@ fn a_lone_node_loses_nothing_whatever_goes_wrong() {
 
 /// In this run a script waits behind the entry that sets the clock back, which openraft refuses.
 #[test]
+#[ignore = "slow"]
 fn a_leader_that_hands_over_does_not_spin() {
     run_all(|_| vec![9], 1, |seed| Plan { tail_bytes: 0, ..counting(seed) });
 }
@@ -233,6 +255,7 @@ fn crowded(seed: u64) -> Plan {
 
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn followers_answer_reads_as_their_leader_would() {
     for seed in fixed(wanted().unwrap_or(2)) {
         let outcome = run(crowded(seed));
@@ -316,52 +339,62 @@ fn a_sync_that_is_ignored_is_caught() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repetition_that_is_executed_is_caught() {
     is_caught(Bug::RepetitionUnseen, 30, "each command is executed once");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_reads_behind_its_leader_is_caught() {
     is_caught(Bug::FollowerBehind, 10, "current when it was read");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_reads_ahead_of_its_leader_is_caught() {
     is_caught(Bug::FollowerAhead, 30, "ahead of the leader");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fencing_token_that_is_ignored_is_caught() {
     is_caught(Bug::FenceIgnored, 3, "an operation is executed once");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vote_that_is_not_synced_is_caught() {
     is_caught(Bug::VoteNotSynced, 10, "election safety");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_that_is_looked_at_before_the_read_only_is_caught() {
     is_caught(Bug::LeaseLookedAtBefore, 20, "current when it was read");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_that_a_start_forgets_is_caught() {
     is_caught(Bug::LeaseForgotten, 10, "while a lease stands");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_that_is_durable_half_is_caught() {
     is_caught(Bug::SnapshotHalf, 20, "a pool is whole");
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_epoch_that_is_used_again_is_caught() {
     is_caught(Bug::EpochReused, 30, "a pool is whole");
 }
 
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn a_pause_that_a_machine_does_not_know_of_is_caught() {
     is_caught(Bug::PauseUnseen, 20, "while a lease stands");
 }

@@ -1,4 +1,6 @@
 use super::*;
+use cairn_protocol::seeds::{by_tier, exactly, setting};
+
 use crate::rng::{Rng, seeds};
 
 fn write(client: u64, value: Value, invoked: u64, returned: u64) -> Operation {
@@ -210,7 +212,7 @@ fn tiny(rng: &mut Rng) -> Vec<Operation> {
 #[test]
 fn tiny_histories_are_judged_as_by_trying_every_order() {
     let (mut good, mut bad) = (0, 0);
-    for seed in seeds(20_000) {
+    for seed in exactly(setting("CAIRN_SEEDS").unwrap_or(by_tier(500, 20_000))) {
         let history = tiny(&mut Rng::new(seed));
         let wanted = by_brute_force(&history);
         if wanted {

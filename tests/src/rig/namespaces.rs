@@ -8,6 +8,8 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -26,6 +28,8 @@ pub struct Namespaces {
     name: String,
     /// The second byte of the addresses that clients use.
     net: u8,
+    /// Keeps tests in other threads and processes from using the same addresses.
+    _claim: UnixListener,
 }
 
 impl Namespaces {
@@ -34,11 +38,17 @@ impl Namespaces {
     /// # Errors
     /// What `ip` said; only root can, and not in every container.
     pub fn new(nodes: usize) -> Result<Namespaces, String> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
         remove_left_over();
         let pid = std::process::id();
-        let net = 20 + ((pid + MADE.fetch_add(1, Ordering::Relaxed)) % 200) as u8;
-        let made = Namespaces { nodes, name: format!("cairn-{pid}-{net}"), net };
+        let claim = |net: u8| {
+            let name = UnixAddr::from_abstract_name(format!("cairn-tests-net-{net}")).ok()?;
+            Some((net, UnixListener::bind_addr(&name).ok()?))
+        };
+        // The kernel removes links in the background, so a process does not reuse a network at once.
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let next = |_| 20 + ((pid + MADE.fetch_add(1, Ordering::Relaxed)) % 200) as u8;
+        let (net, _claim) = (0..200).map(next).find_map(claim).ok_or("all networks are in use")?;
+        let made = Namespaces { nodes, name: format!("cairn-{pid}-{net}"), net, _claim };
         (0..nodes).try_for_each(|at| made.add(at))?;
         Ok(made)
     }

@@ -14,7 +14,7 @@ use super::minorities::{Minority, judge_minorities};
 use super::namespaces::{Namespaces, peer_address, peer_ip};
 use super::spread::{self, Ballast, Moving};
 use super::switch::Switch;
-use crate::cluster::{Cluster, SECRET, insist};
+use crate::cluster::{Cluster, SECRET, call_ok};
 use crate::linearize;
 use crate::mount::{self, Mounted};
 use crate::node::NodeOptions;
@@ -245,7 +245,7 @@ impl Scene {
             (0..self.cluster.nodes.len()).for_each(|at| self.watch.add(self.address(at)));
         }
         let words = [&["CAIRN.CLUSTER"], words].concat();
-        insist(self.address(self.leader()), &words);
+        call_ok(self.address(self.leader()), &words);
     }
 
     /// How the data lie over shards and nodes, as a node knows it; None: it does not say.
@@ -424,7 +424,7 @@ impl Scene {
         self.switch.heal();
         self.steady();
         if self.clients.is_none() {
-            insist(self.address(self.leader()), &["FLUSHALL"]);
+            call_ok(self.address(self.leader()), &["FLUSHALL"]);
             let seed = self.rng.bits();
             self.start_load(seed);
         }

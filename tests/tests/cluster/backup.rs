@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, SECRET, insist};
+use cairn_tests::cluster::{Cluster, SECRET, call_ok};
 use cairn_tests::moment::{Writers, assert_one_moment};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::ports::{self, PEERS_ABOVE};
@@ -30,6 +30,7 @@ fn text(path: &Path) -> &str {
 /// With the same command line, secret and all, as the members that the backup was taken of.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     let (scratch, elsewhere) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let cluster = Cluster::start(scratch.path());
@@ -54,14 +55,14 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
         .set("peer-port", &(first + PEERS_ABOVE).to_string());
     let node = same.start();
     assert_one_moment(node.address(), &least, &most);
-    insist(node.address(), &["SET", "of", "the new one"]);
+    call_ok(node.address(), &["SET", "of", "the new one"]);
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(voters(&cluster, 0).len(), 3, "it has joined the old one");
-    assert!(insist(cluster.addresses()[0], &["GET", "of"]).is_null());
+    assert!(call_ok(cluster.addresses()[0], &["GET", "of"]).is_null());
 
     born.set("join", &format!("127.0.0.1:{}", first + PEERS_ABOVE));
     born.up(1);
-    let joined = || insist(born.node(1).address(), &["GET", "of"]).text() == "the new one";
+    let joined = || call_ok(born.node(1).address(), &["GET", "of"]).text() == "the new one";
     assert!(process::eventually(PATIENCE, joined), "{}", born.node(1).log());
     assert_one_moment(born.node(1).address(), &least, &most);
     cluster.assert_equal();
@@ -72,7 +73,7 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
 fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
-    insist(cluster.addresses()[0], &["SET", "key", "value"]);
+    call_ok(cluster.addresses()[0], &["SET", "key", "value"]);
     let port = cluster.addresses()[0].port().to_string();
     let file = cairn(&["backup", "-q", "--port", &port, "--to", text(scratch.path())]);
     let dir = scratch.path().join("lone");
@@ -83,7 +84,7 @@ fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
     let refusal = same.try_start().expect_err("it is told to join").text;
     assert!(refusal.contains("holds the data of a lone node"), "{refusal}");
     let lone = NodeOptions::new(&dir).set("cluster-secret", SECRET).start();
-    assert_eq!(insist(lone.address(), &["GET", "key"]).text(), "value");
+    assert_eq!(call_ok(lone.address(), &["GET", "key"]).text(), "value");
     assert!(!lone.log().contains("a cluster's member"), "{}", lone.log());
     assert_eq!(voters(&cluster, 0).len(), 3);
 }
@@ -103,11 +104,12 @@ fn copy_dir(from: &Path, to: &Path) {
 
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
+#[ignore = "slow"]
 fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let at = (cluster.leader() + 1) % 3;
-    insist(cluster.node(at).address(), &["SET", "key", "value"]);
+    call_ok(cluster.node(at).address(), &["SET", "key", "value"]);
     let has_voted = || {
         let identity = fs::read_to_string(cluster.node(at).dir().join("node.json"));
         identity.is_ok_and(|text| text.contains("\"has_voted\": true"))
@@ -118,7 +120,7 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     let copy = scratch.path().join("copy");
     copy_dir(&dir, &copy);
     cluster.up(at);
-    insist(cluster.node(at).address(), &["SET", "key", "newer"]);
+    call_ok(cluster.node(at).address(), &["SET", "key", "newer"]);
     let port = ports::claim(1);
     let beside = cluster.options(at).in_dir(&copy).set("port", &port.to_string());
     let beside = beside.set("peer-port", &(port + PEERS_ABOVE).to_string());
@@ -132,19 +134,19 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
         let refusal = beside.try_start().expect_err("the original lives").text;
         assert!(refusal.contains("is a copy of its"), "{refusal}");
     }
-    let known = insist(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
+    let known = call_ok(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
     assert!(!format!("{known:?}").contains(&own), "{known:?}");
-    assert_eq!(insist(cluster.node(at).address(), &["GET", "key"]).text(), "newer");
+    assert_eq!(call_ok(cluster.node(at).address(), &["GET", "key"]).text(), "newer");
 
     // Where the original is gone it is the member, at another address: that has moved.
     cluster.stop(at);
     fs::remove_dir_all(&copy).expect("removed");
     copy_dir(&dir, &copy);
     let moved = beside.start();
-    assert_eq!(insist(moved.address(), &["GET", "key"]).text(), "newer");
+    assert_eq!(call_ok(moved.address(), &["GET", "key"]).text(), "newer");
     // And the original is the copy then.
     let is_known = || {
-        let known = insist(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
+        let known = call_ok(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
         format!("{known:?}").contains(&own)
     };
     assert!(process::eventually(PATIENCE, is_known), "{}", moved.log());

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, SECRET, insist};
+use cairn_tests::cluster::{Cluster, SECRET, call_ok};
 use cairn_tests::node::{NodeOptions, binary};
 use cairn_tests::ports::{self, PEERS_ABOVE};
 use cairn_tests::process;
@@ -14,7 +14,7 @@ use cairn_tests::resp::Reply;
 use cairn_tests::scratch::{Medium, Scratch};
 
 use crate::fill;
-use crate::identity::voters;
+use crate::identity::await_voters;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -41,7 +41,7 @@ fn who_waits_for_others_says_so_at_once_and_stops_in_order() {
     assert!(status.success(), "{status}");
     // Whoever gives it up has a lone node, as if nothing had been.
     let lone = NodeOptions::new(scratch.path()).start();
-    assert_eq!(insist(lone.address(), &["SET", "key", "value"]).text(), "OK");
+    assert_eq!(call_ok(lone.address(), &["SET", "key", "value"]).text(), "OK");
     assert!(!scratch.path().join("node.json").exists());
 }
 
@@ -71,6 +71,7 @@ fn a_cluster_asked_for_without_addresses_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_started_with_another_limit_says_that_the_agreed_one_holds() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -88,7 +89,7 @@ fn a_member_started_with_another_limit_says_that_the_agreed_one_holds() {
 
 /// The ports at which a node believes the members to be, in order.
 fn known_ports(cluster: &Cluster, at: usize) -> Vec<u16> {
-    let status = insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     let pairs =
         |map: &[Reply]| map.chunks(2).map(|p| (p[0].text(), p[1].clone())).collect::<Vec<_>>();
     let value = |map: &[Reply], name: &str| {
@@ -122,16 +123,17 @@ fn assert_known(cluster: &Cluster) {
 /// As containers do, which keep their disks and get other addresses.
 // Promise: failures.md#births-and-addresses
 #[test]
+#[ignore = "slow"]
 fn members_that_come_back_elsewhere_are_the_same_cluster() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    insist(cluster.node(0).address(), &["SET", "key", "value"]);
+    call_ok(cluster.node(0).address(), &["SET", "key", "value"]);
     assert_known(&cluster);
     (0..3).for_each(|at| cluster.kill9(at));
     // The same directories and other ports.
     let mut cluster = Cluster::plan(scratch.path()).started();
     for address in cluster.addresses() {
-        assert_eq!(insist(address, &["GET", "key"]).text(), "value");
+        assert_eq!(call_ok(address, &["GET", "key"]).text(), "value");
     }
     assert_known(&cluster);
 
@@ -145,21 +147,22 @@ fn members_that_come_back_elsewhere_are_the_same_cluster() {
     assert_known(&cluster);
     let hears = || cluster.node(at).info("master_link_status") == "up";
     assert!(process::eventually(PATIENCE, hears), "{}", cluster.node(at).log());
-    insist(cluster.node(at).address(), &["SET", "key", "later"]);
+    call_ok(cluster.node(at).address(), &["SET", "key", "later"]);
     cluster.assert_equal();
 }
 
 /// From the first node that somebody tried to three of them, with all that it had.
 // Promise: failures.md#births-and-addresses
 #[test]
+#[ignore = "slow"]
 fn a_lone_node_grows_into_a_cluster() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
     let lone = plan.options(0).without("join").without("expect");
     let node = lone.start();
     fill(node.address(), 5000, 1);
-    insist(node.address(), &["CAIRN.SNAPSHOT", "CREATE", "before"]);
-    insist(node.address(), &["SET", "session", "alive", "EX", "1000"]);
+    call_ok(node.address(), &["CAIRN.SNAPSHOT", "CREATE", "before"]);
+    call_ok(node.address(), &["SET", "session", "alive", "EX", "1000"]);
     node.kill9();
     let refusal = plan.options(0).try_start().expect_err("its data would be lost").text;
     assert!(refusal.contains("--expect 1"), "{refusal}");
@@ -176,11 +179,10 @@ fn a_lone_node_grows_into_a_cluster() {
     // From now on its directory says what it is.
     let later = [1, 2].map(|at| plan.options(at).without("expect"));
     let cluster = Cluster::of([lone].into_iter().chain(later).collect()).started();
-    let is_whole = || voters(&cluster, 0).len() == 3;
-    assert!(process::eventually(PATIENCE, is_whole), "{}", cluster.node(1).log());
+    await_voters(&cluster, 0, 3);
     let mut cluster = cluster;
     cluster.kill9(0);
-    let call = |at: usize, words: &[&str]| insist(cluster.node(at).address(), words);
+    let call = |at: usize, words: &[&str]| call_ok(cluster.node(at).address(), words);
     assert_eq!(call(1, &["GET", "session"]).text(), "alive");
     call(1, &["CAIRN.SNAPSHOT", "ROLLBACK", "before"]);
     assert_eq!(call(2, &["DBSIZE"]).int(), Some(5000));
@@ -192,6 +194,7 @@ fn a_lone_node_grows_into_a_cluster() {
 /// begin with it.
 // Promise: failures.md#a-majority-that-is-gone
 #[test]
+#[ignore = "slow"]
 fn the_last_member_goes_on_alone() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -203,16 +206,33 @@ fn the_last_member_goes_on_alone() {
     std::fs::remove_file(lone.dir().join("node.json")).expect("it was a member");
     for _ in 0..2 {
         let node = lone.start();
-        assert_eq!(insist(node.address(), &["DBSIZE"]).int(), Some(2000));
-        insist(node.address(), &["SET", "fill-new", "x"]);
-        insist(node.address(), &["DEL", "fill-new"]);
+        assert_eq!(call_ok(node.address(), &["DBSIZE"]).int(), Some(2000));
+        call_ok(node.address(), &["SET", "fill-new", "x"]);
+        call_ok(node.address(), &["DEL", "fill-new"]);
         node.kill9();
     }
     let first = lone.set("expect", "1");
     let later = [1, 2].map(|next| cluster.options((leader + next) % 3).without("expect"));
     let cluster = Cluster::of([first].into_iter().chain(later).collect()).started();
-    let is_whole = || voters(&cluster, 0).len() == 3;
-    assert!(process::eventually(PATIENCE, is_whole), "{}", cluster.node(1).log());
-    assert_eq!(insist(cluster.node(2).address(), &["DBSIZE"]).int(), Some(2000));
+    await_voters(&cluster, 0, 3);
+    assert_eq!(call_ok(cluster.node(2).address(), &["DBSIZE"]).int(), Some(2000));
     cluster.assert_equal();
+}
+
+#[test]
+fn a_new_cluster_takes_the_newest_commands_from_its_first_clients() {
+    for _ in 0..cairn_protocol::seeds::by_tier(1, 10) {
+        let scratch = Scratch::new(Medium::Memory);
+        let plan = Cluster::plan(scratch.path());
+        let start_and_call = |at: usize| {
+            let node = plan.options(at).start();
+            call_ok(node.address(), &["CAIRN.ONCE"]);
+            call_ok(node.address(), &["CAIRN.TENANT", "CREATE", &format!("tenant-{at}")]);
+            node
+        };
+        std::thread::scope(|scope| {
+            let threads = [0, 1, 2].map(|at| scope.spawn(move || start_and_call(at)));
+            threads.map(|thread| thread.join().expect("no command is refused"))
+        });
+    }
 }

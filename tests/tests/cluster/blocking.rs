@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, blocked, call_ok, open};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -19,20 +19,21 @@ fn second(conn: &mut Conn) -> String {
 
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
+#[ignore = "slow"]
 fn who_waits_is_served_in_turn_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
-    insist(addresses[0], &["SET", "warm", "up"]);
+    call_ok(addresses[0], &["SET", "warm", "up"]);
     let mut waiting: Vec<Conn> = (0..9)
         .map(|at| blocked(PATIENCE, addresses[at % 3], &["BLPOP", "other", "queue", "0"]))
         .collect();
     for at in 0..3 {
         let job = format!("{at}");
-        assert_eq!(insist(addresses[at], &["RPUSH", "queue", &job]).int(), Some(1));
+        assert_eq!(call_ok(addresses[at], &["RPUSH", "queue", &job]).int(), Some(1));
         assert_eq!(second(&mut waiting[at]), job);
     }
-    insist(addresses[1], &["RPUSH", "queue", "3", "4", "5", "6"]);
+    call_ok(addresses[1], &["RPUSH", "queue", "3", "4", "5", "6"]);
     for (at, conn) in waiting[3..7].iter_mut().enumerate() {
         assert_eq!(second(conn), (at + 3).to_string());
     }
@@ -40,16 +41,16 @@ fn who_waits_is_served_in_turn_through_any_node() {
     let left = waiting.split_off(7);
     drop(left);
     let waits =
-        |address| insist(address, &["INFO", "clients"]).text().contains("blocked_clients:0");
+        |address| call_ok(address, &["INFO", "clients"]).text().contains("blocked_clients:0");
     assert!(eventually(PATIENCE, || addresses.iter().all(|address| waits(*address))));
-    assert_eq!(insist(addresses[2], &["RPUSH", "queue", "kept"]).int(), Some(1));
-    assert_eq!(insist(addresses[0], &["LLEN", "queue"]).int(), Some(1));
+    assert_eq!(call_ok(addresses[2], &["RPUSH", "queue", "kept"]).int(), Some(1));
+    assert_eq!(call_ok(addresses[0], &["LLEN", "queue"]).int(), Some(1));
     // And the shapes of all of them, from a node that does not lead.
     let follower = addresses[(cluster.leader() + 1) % 3];
     let mut moved = blocked(PATIENCE, follower, &["BLMOVE", "from", "to", "LEFT", "RIGHT", "0"]);
     let mut last = blocked(PATIENCE, follower, &["BZPOPMAX", "set", "0"]);
-    insist(addresses[0], &["RPUSH", "from", "x"]);
-    insist(addresses[0], &["ZADD", "set", "1", "a", "2", "b"]);
+    call_ok(addresses[0], &["RPUSH", "from", "x"]);
+    call_ok(addresses[0], &["ZADD", "set", "1", "a", "2", "b"]);
     assert_eq!(moved.receive().expect("answered").text(), "x");
     assert_eq!(second(&mut last), "b");
     let timed = open(follower, PATIENCE).and_then(|mut c| c.call(&["BLPOP", "none", "0.05"]));
@@ -91,11 +92,12 @@ fn work(addresses: &[SocketAddr], first: usize, stop: &AtomicBool) -> Done {
 
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
+#[ignore = "slow"]
 fn workers_at_all_nodes_lose_no_job_when_the_leader_dies() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
-    insist(addresses[0], &["SET", "warm", "up"]);
+    call_ok(addresses[0], &["SET", "warm", "up"]);
     let (stop, stop_pushing) = (AtomicBool::new(false), AtomicBool::new(false));
     let pushed = AtomicU64::new(0);
     let (done, acknowledged) = std::thread::scope(|scope| {
@@ -138,7 +140,7 @@ fn workers_at_all_nodes_lose_no_job_when_the_leader_dies() {
         }
         stop_pushing.store(true, Ordering::Relaxed);
         let acknowledged: Vec<u64> = pushing.join().expect("it pushes");
-        let is_empty = || insist(addresses[0], &["LLEN", "jobs"]).int() == Some(0);
+        let is_empty = || call_ok(addresses[0], &["LLEN", "jobs"]).int() == Some(0);
         assert!(eventually(PATIENCE, is_empty), "nobody works");
         stop.store(true, Ordering::Relaxed);
         let done: Vec<Done> = workers.into_iter().map(|w| w.join().expect("it works")).collect();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_tests::cluster::insist;
+use cairn_tests::cluster::call_ok;
 use cairn_tests::node::binary;
 use cairn_tests::ports::{self, PEERS_ABOVE};
 use cairn_tests::process;
@@ -63,10 +63,10 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     let console =
         console.and_then(|at| at.parse::<SocketAddr>().ok()).expect("the console's address");
     TcpStream::connect(console).expect("it is there");
-    insist(address(0), &["SET", "key", "value"]);
-    assert_eq!(insist(address(2), &["GET", "key"]).text(), "value");
+    call_ok(address(0), &["SET", "key", "value"]);
+    assert_eq!(call_ok(address(2), &["GET", "key"]).text(), "value");
     process::signal(pids_found[1], "KILL");
-    insist(address(2), &["SET", "key", "later"]);
+    call_ok(address(2), &["SET", "key", "later"]);
     process::signal(first.id(), "INT");
     let status = process::wait(&mut first, PATIENCE).expect("it ends");
     assert!(status.success(), "{status}");
@@ -76,7 +76,7 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     let base = ports::claim(3);
     let (mut again, lines) = dev(scratch.path(), base, "3");
     let second = SocketAddr::from(([127, 0, 0, 1], base + 1));
-    assert_eq!(insist(second, &["GET", "key"]).text(), "later", "{lines:?}");
+    assert_eq!(call_ok(second, &["GET", "key"]).text(), "later", "{lines:?}");
     // As when its terminal is closed.
     process::signal(again.id(), "HUP");
     assert!(process::wait(&mut again, PATIENCE).is_some_and(|status| status.success()));
@@ -84,6 +84,7 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_grows_into_three_and_none_outlives_the_command() {
     let scratch = Scratch::new(Medium::Memory);
     let base = ports::claim(3);
@@ -95,10 +96,10 @@ fn one_node_grows_into_three_and_none_outlives_the_command() {
         assert!(process::eventually(PATIENCE, are_gone), "{lines:?}");
     };
     let (child, lines) = dev(scratch.path(), base, "1");
-    insist(address(0), &["SET", "key", "of one"]);
+    call_ok(address(0), &["SET", "key", "of one"]);
     end(child, "KILL", &lines);
     let (child, lines) = dev(scratch.path(), base, "3");
-    assert_eq!(insist(address(2), &["GET", "key"]).text(), "of one");
+    assert_eq!(call_ok(address(2), &["GET", "key"]).text(), "of one");
     end(child, "KILL", &lines);
     let said = dev_in_vain(scratch.path(), base, &["--nodes", "1"]);
     assert!(said.contains("--nodes 3"), "{said}");

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::is_well;
 use cairn_tests::process::{assert_in_time, eventually};
@@ -24,7 +24,7 @@ fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
     let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();
     let addresses = cluster.addresses();
     let is_ready = |at: usize| is_well(addresses[at], &["--ready"]);
-    insist(addresses[0], &["SET", "before", "1"]);
+    call_ok(addresses[0], &["SET", "before", "1"]);
     assert!(eventually(Duration::from_secs(10), || (0..3).all(is_ready)));
 
     let ballast = small.at().join("ballast");
@@ -36,13 +36,13 @@ fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
     while is_ready(0) {
         assert!(written < 2000, "it takes everything: {}", cluster.node(0).log());
         for _ in 0..20 {
-            insist(addresses[1 + written % 2], &["SET", &format!("key:{written}"), &value]);
+            call_ok(addresses[1 + written % 2], &["SET", &format!("key:{written}"), &value]);
             written += 1;
         }
     }
     assert!(is_ready(1) && is_ready(2), "the others have room");
-    insist(addresses[0], &["SET", "through-the-full-one", "1"]);
-    assert_eq!(insist(addresses[0], &["GET", "through-the-full-one"]).text(), "1");
+    call_ok(addresses[0], &["SET", "through-the-full-one", "1"]);
+    assert_eq!(call_ok(addresses[0], &["GET", "through-the-full-one"]).text(), "1");
 
     fs::remove_file(&ballast).expect("the ballast goes");
     let is_back = eventually(Duration::from_secs(20), || is_ready(0));
@@ -53,7 +53,7 @@ fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
                 let start = Instant::now();
-                insist(addresses[0], &["INCR", "count"]);
+                call_ok(addresses[0], &["INCR", "count"]);
                 assert_in_time(start.elapsed(), Duration::from_secs(5));
             }
         });
@@ -70,6 +70,7 @@ fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
 /// What the log keeps for members that were away is counted from one run to the next.
 // Promise: failures.md#a-member-that-was-away
 #[test]
+#[ignore = "slow"]
 fn the_log_grows_no_further_however_often_a_member_is_started() {
     const KEEP: u64 = 4 << 20;
     let scratch = Scratch::new(Medium::Memory);
@@ -83,12 +84,12 @@ fn the_log_grows_no_further_however_often_a_member_is_started() {
         let node = member.start();
         // Less than is kept.
         for number in 0..30 {
-            insist(node.address(), &["SET", &format!("key:{number}"), &value]);
+            call_ok(node.address(), &["SET", &format!("key:{number}"), &value]);
         }
         let held = || node.number("log_held_bytes");
         let is_purged = || {
             // Each commit lets go of what the one before it has.
-            insist(node.address(), &["SET", "another", "commit"]);
+            call_ok(node.address(), &["SET", "another", "commit"]);
             held() < KEEP + (2 << 20)
         };
         assert!(eventually(Duration::from_secs(10), is_purged), "{} bytes in run {run}", held());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::artifacts;
-use cairn_tests::cluster::{await_spread, insist, open};
+use cairn_tests::cluster::{await_spread, call_ok, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::rig::scene::{Scene, Setup};
@@ -33,11 +33,11 @@ fn writes_that_a_full_cluster_refuses_are_never_seen() {
     // The switch is slow on a busy machine, so the value goes in pieces.
     let (leader, piece) = (scene.address(scene.leader()), "v".repeat(200_000));
     for _ in 0..100 {
-        insist(leader, &["APPEND", "long", &piece]);
+        call_ok(leader, &["APPEND", "long", &piece]);
     }
     let limit = |limit| {
         for at in scene.up() {
-            insist(scene.address(at), &["CONFIG", "SET", "maxmemory", limit]);
+            call_ok(scene.address(at), &["CONFIG", "SET", "maxmemory", limit]);
         }
     };
     limit("16mb");
@@ -113,7 +113,7 @@ fn a_follower_that_is_always_too_slow_does_not_fill_its_leaders_log() {
     scene.switch.set(leader, slow, Link { bytes_per_ms: 4000, ..Link::default() });
     let (value, mut most_bytes) = ("v".repeat(250_000), 0);
     for _ in 0..600 {
-        insist(scene.address(leader), &["SET", "long", &value]);
+        call_ok(scene.address(leader), &["SET", "long", &value]);
         most_bytes = most_bytes.max(scene.cluster.node(leader).number("log_held_bytes"));
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -132,7 +132,7 @@ fn a_node_seals_artifacts_while_its_replicas_are_on_their_way() {
     scene.order(&["SHARDS", "2"]);
     await_spread(scene.address(0), 2, PATIENCE);
     for n in 0..600 {
-        insist(scene.address(0), &["SET", &format!("long:{n}"), &"v".repeat(100_000)]);
+        call_ok(scene.address(0), &["SET", &format!("long:{n}"), &"v".repeat(100_000)]);
     }
     // A replica takes a minute over these links.
     (0..3).for_each(|at| scene.switch.set(at, 3, Link { bytes_per_ms: 500, ..Link::default() }));
@@ -143,7 +143,7 @@ fn a_node_seals_artifacts_while_its_replicas_are_on_their_way() {
     let conn = &mut open(scene.address(3), PATIENCE).expect("it listens");
     for key in ["a", "b", "c", "d"] {
         artifacts::put(conn, key, key.as_bytes()).expect("the voters take it");
-        assert_eq!(artifacts::insist_on_reading(scene.address(0), key), Some(key.into()));
+        assert_eq!(artifacts::read_ok(scene.address(0), key), Some(key.into()));
     }
-    assert!(is_on_its_way(&scene), "late: the move has ended before the artifacts were sealed");
+    assert!(is_on_its_way(&scene), "the move has ended before the artifacts were sealed");
 }

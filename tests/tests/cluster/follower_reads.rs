@@ -68,6 +68,7 @@ fn a_follower_answers_each_kind_of_read_with_the_last_write() {
 
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn pipelines_over_shards_never_read_less_than_any_client_has_seen() {
     const KEYS: usize = 12;
     let scratch = Scratch::new(Medium::Memory);
@@ -99,6 +100,7 @@ fn pipelines_over_shards_never_read_less_than_any_client_has_seen() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -149,6 +151,7 @@ fn the_leader_learns_which_keys_and_databases_a_follower_has_read() {
 // Promise: consistency.md#expiry-and-clocks
 #[needs(faketime)]
 #[test]
+#[ignore = "slow"]
 fn keys_expire_at_a_follower_by_the_leaders_clock() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());

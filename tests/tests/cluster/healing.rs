@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{NodeOptions, binary, is_well};
 use cairn_tests::process::eventually;
@@ -20,12 +20,12 @@ const PATIENCE: Duration = Duration::from_secs(90);
 const KEYS: usize = 100;
 
 fn write_keys(address: SocketAddr) {
-    (0..KEYS).for_each(|key| drop(insist(address, &["SET", &format!("key:{key}"), "value"])));
+    (0..KEYS).for_each(|key| drop(call_ok(address, &["SET", &format!("key:{key}"), "value"])));
 }
 
 fn assert_keys(address: SocketAddr) {
     for key in 0..KEYS {
-        assert_eq!(insist(address, &["GET", &format!("key:{key}")]).text(), "value");
+        assert_eq!(call_ok(address, &["GET", &format!("key:{key}")]).text(), "value");
     }
 }
 
@@ -54,6 +54,7 @@ fn await_whole(cluster: &Cluster, through: usize) {
 
 /// It replays the first shard's log from before the keys were spread, and must not take that shard for the only one.
 #[test]
+#[ignore = "slow"]
 fn a_new_node_counts_all_keys_from_its_first_reply_on() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -61,26 +62,27 @@ fn a_new_node_counts_all_keys_from_its_first_reply_on() {
     let (address, victim) = (cluster.node(leader).address(), (leader + 1) % 3);
     write_keys(address);
     for _ in 0..50 {
-        insist(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
+        call_ok(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
     }
-    assert!(!insist(address, &["CAIRN.CLUSTER", "SHARDS", "3"]).is_error());
+    assert!(!call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]).is_error());
     await_spread(address, 3, PATIENCE);
     cluster.kill9(victim);
     cluster.wipe(victim);
     cluster.up(victim);
-    assert_eq!(insist(cluster.node(victim).address(), &["DBSIZE"]).text(), KEYS.to_string());
+    assert_eq!(call_ok(cluster.node(victim).address(), &["DBSIZE"]).text(), KEYS.to_string());
 }
 
 /// Early in the log that it replays, the voters are nodes that are gone.
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let address = cluster.node(leader).address();
     for _ in 0..50 {
-        insist(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
+        call_ok(address, &["EVAL", "for n = 1, 2000 do redis.call('SET', 'key:0', n) end", "0"]);
     }
     for victim in [(leader + 1) % 3, (leader + 2) % 3] {
         cluster.kill9(victim);
@@ -99,6 +101,7 @@ fn a_new_node_gives_an_artifact_to_the_voters_of_today() {
 
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
+#[ignore = "slow"]
 fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), 3, 3, "3");
@@ -128,6 +131,7 @@ fn a_node_loses_its_disk_while_a_replica_moves_to_it() {
 
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
+#[ignore = "slow"]
 fn a_node_dies_just_after_the_order_to_spread() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -137,7 +141,7 @@ fn a_node_dies_just_after_the_order_to_spread() {
     let all_answer =
         || layout(address)["nodes"].as_array().expect("nodes").iter().all(|n| n["answers"] == true);
     assert!(eventually(PATIENCE, all_answer));
-    insist(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
     cluster.kill9(victim);
     await_spread(address, 3, PATIENCE);
     assert_keys(address);
@@ -161,6 +165,7 @@ fn a_node_dies_just_after_the_order_to_spread() {
 
 // Promise: failures.md#builds-of-different-versions
 #[test]
+#[ignore = "slow"]
 fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -173,7 +178,7 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
     cluster.up_all(0..2);
     let address = cluster.node(cluster.leader()).address();
     let take_all = |name: &str| {
-        insist(address, &["SET", "led", "yes"]);
+        call_ok(address, &["SET", "led", "yes"]);
         let mut conn = cluster.node(0).connect();
         for command in [
             &["JSON.SET", name, "$", "{}"][..],
@@ -184,7 +189,7 @@ fn after_a_restart_with_a_member_down_all_commands_are_taken() {
         }
     };
     take_all("one");
-    insist(address, &["CAIRN.CLUSTER", "SHARDS", "2"]);
+    call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "2"]);
     await_spread(address, 2, PATIENCE);
     await_switch(&cluster);
     take_all("spread");
@@ -216,7 +221,7 @@ fn a_node_whose_writes_wait_for_long_is_not_ready() {
     let options = NodeOptions::new(&disk.at().join("data")).set("memory", "16mb");
     let node = options.set("http-port", "0").start();
     let (mut reader, mut writer) = (node.connect(), node.connect());
-    insist(node.address(), &["SET", "key", "before"]);
+    call_ok(node.address(), &["SET", "key", "before"]);
     let is_committed = || node.info("rdb_changes_since_last_save") == "0";
     assert!(eventually(PATIENCE, is_committed));
     let ready = || http::get(node.console(), "/ready", &[]).expect("answered").status;

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::authority::Authority;
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{NodeOptions, is_well};
+use cairn_tests::node_log::Fault;
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -28,8 +29,15 @@ fn members(status: &Reply) -> Vec<(String, bool)> {
 
 /// The ids of those who vote, as a node has them.
 pub(crate) fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
-    let status = insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     members(&status).into_iter().filter(|(_, votes)| *votes).map(|(node, _)| node).collect()
+}
+
+/// Waits until a node knows of `count` voters. A majority commits without it, so it may learn of them late.
+#[track_caller]
+pub(crate) fn await_voters(cluster: &Cluster, at: usize, count: usize) {
+    let is_known = process::eventually(PATIENCE, || voters(cluster, at).len() == count);
+    assert!(is_known, "node {at} names the voters {:?}", voters(cluster, at));
 }
 
 /// Waits until a node has kept that others count on it.
@@ -58,8 +66,9 @@ fn certificates_stand_in_the_place_of_a_secret() {
         plan.set_for(at, "peer-key", &path(format!("{}.key", at + 11)));
     }
     let mut cluster = plan.started();
-    insist(cluster.node(0).address(), &["SET", "key", "value"]);
-    assert_eq!(insist(cluster.node(2).address(), &["GET", "key"]).text(), "value");
+    call_ok(cluster.node(0).address(), &["SET", "key", "value"]);
+    assert_eq!(call_ok(cluster.node(2).address(), &["GET", "key"]).text(), "value");
+    await_voters(&cluster, 1, 3);
     let mut found = voters(&cluster, 1);
     found.sort();
     assert_eq!(found, ["11", "12", "13"]);
@@ -98,7 +107,7 @@ fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
         ["unshare", "-m", "sh", "-c", &show].map(str::to_owned)
     };
     for (number, in_order) in [(1, false), (2, true), (3, false)] {
-        insist(cluster.node(0).address(), &["SET", "key", &number.to_string()]);
+        call_ok(cluster.node(0).address(), &["SET", "key", &number.to_string()]);
         if in_order {
             cluster.stop(1)
         } else {
@@ -122,10 +131,11 @@ fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
 
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
+#[ignore = "slow"]
 fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    insist(cluster.node(0).address(), &["SET", "key", "value"]);
+    call_ok(cluster.node(0).address(), &["SET", "key", "value"]);
     let dir = cluster.node(1).dir().to_owned();
     wait_until_it_votes(&dir);
     cluster.kill9(1);
@@ -135,21 +145,21 @@ fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
     assert!(refusal.text.contains("was a voter"), "{}", refusal.text);
     cluster.wipe(1);
     cluster.up(1);
-    let is_in = || voters(&cluster, 1).len() == 3;
-    assert!(process::eventually(PATIENCE, is_in), "{}", cluster.node(1).log());
+    await_voters(&cluster, 1, 3);
     cluster.assert_equal();
 }
 
 /// It could only be read, and would answer what has grown old: the others fill it, and if there were
 /// none, its data could still be read.
 #[test]
+#[ignore = "slow"]
 fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let at = (cluster.leader() + 1) % 3;
     let name = "name-of-the-snapshot";
-    insist(cluster.node(at).address(), &["SET", "key", "old"]);
-    insist(cluster.node(at).address(), &["CAIRN.SNAPSHOT", "CREATE", name]);
+    call_ok(cluster.node(at).address(), &["SET", "key", "old"]);
+    call_ok(cluster.node(at).address(), &["CAIRN.SNAPSHOT", "CREATE", name]);
     let dir = cluster.node(at).dir().to_owned();
     wait_until_it_votes(&dir);
     let applied = |at: usize| cluster.node(at).info("master_repl_offset");
@@ -160,7 +170,7 @@ fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
     let place = bytes.windows(name.len()).position(|window| window == name.as_bytes());
     bytes[place.expect("the name is in the pool") + 3] ^= 4;
     std::fs::write(&pool, bytes).expect("the pool is writable");
-    insist(cluster.node((at + 1) % 3).address(), &["SET", "key", "new"]);
+    call_ok(cluster.node((at + 1) % 3).address(), &["SET", "key", "new"]);
     let refusal = cluster.options(at).try_start().expect_err("it is refused");
     for part in ["shard-0.pool", "the snapshots cannot be read", "an empty --dir", "node.json"] {
         assert!(refusal.text.contains(part), "{part}: {}", refusal.text);
@@ -168,11 +178,10 @@ fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
     let aside = scratch.path().join("aside");
     std::fs::rename(&dir, &aside).expect("moved");
     cluster.up(at);
-    let is_in = || voters(&cluster, at).len() == 3;
-    assert!(process::eventually(PATIENCE, is_in), "{}", cluster.node(at).log());
-    assert_eq!(insist(cluster.node(at).address(), &["GET", "key"]).text(), "new");
+    await_voters(&cluster, at, 3);
+    assert_eq!(call_ok(cluster.node(at).address(), &["GET", "key"]).text(), "new");
     std::fs::remove_file(aside.join("node.json")).expect("removed");
-    let lone = NodeOptions::new(&aside).damaged().start();
+    let lone = NodeOptions::new(&aside).expecting(Fault::Corruption).start();
     let mut conn = lone.connect();
     assert_eq!(conn.call(&["GET", "key"]).expect("answered").text(), "old");
     assert!(conn.call(&["SET", "key", "v"]).expect("answered").text().starts_with("MISCONF"));
@@ -189,12 +198,13 @@ fn take_out(conn: &mut Conn, id: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_is_taken_out_and_a_new_one_comes_in() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let (gone, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let id = insist(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
+    let id = call_ok(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
     let id = field(&id, "node").text();
     // Through any node, by the address that clients have too.
     let mut conn = cluster.node(other).connect();
@@ -205,7 +215,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     cluster.kill9(gone);
     take_out(&mut conn, &address);
     assert!(!voters(&cluster, leader).contains(&id));
-    insist(cluster.node(leader).address(), &["SET", "key", "two of two"]);
+    call_ok(cluster.node(leader).address(), &["SET", "key", "two of two"]);
     // Nobody has told it.
     cluster.up(gone);
     let said = cluster.node(gone).connect().call(&["SET", "key", "old"]).expect("answered");
@@ -213,20 +223,20 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     cluster.kill9(gone);
     cluster.wipe(gone);
     cluster.up(gone);
-    let is_in = || voters(&cluster, leader).len() == 3;
-    assert!(process::eventually(PATIENCE, is_in), "{}", cluster.node(gone).log());
+    await_voters(&cluster, leader, 3);
     cluster.assert_equal();
 }
 
 /// One that runs on takes no commands any more, now and after a restart, until it joins anew.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
+#[ignore = "slow"]
 fn who_was_taken_out_says_so() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let gone = (leader + 1) % 3;
-    let id = insist(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
+    let id = call_ok(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
     let id = field(&id, "node").text();
     let mut conn = cluster.node(leader).connect();
     take_out(&mut conn, &id);
@@ -245,30 +255,31 @@ fn who_was_taken_out_says_so() {
     cluster.kill9(gone);
     cluster.wipe(gone);
     cluster.up(gone);
-    assert!(process::eventually(PATIENCE, || voters(&cluster, leader).len() == 3));
+    await_voters(&cluster, leader, 3);
     cluster.assert_equal();
 }
 
 /// What it answers meanwhile is another's to say: its lease ends before it is out.
 #[test]
+#[ignore = "slow"]
 fn a_leader_takes_itself_out() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    insist(cluster.node(0).address(), &["SET", "key", "1"]);
+    call_ok(cluster.node(0).address(), &["SET", "key", "1"]);
     let leader = cluster.leader();
     let other = (leader + 1) % 3;
     let id =
-        field(&insist(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
+        field(&call_ok(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
     let mut conn = cluster.node(leader).connect();
     take_out(&mut conn, &id);
-    let status = insist(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]);
     assert_eq!(field(&status, "lease_ms").int(), Some(0));
     let is_out = || {
         let voters = voters(&cluster, other);
         voters.len() == 2 && !voters.contains(&id)
     };
     assert!(process::eventually(PATIENCE, is_out), "{}", cluster.node(other).log());
-    insist(cluster.node(other).address(), &["SET", "key", "2"]);
+    call_ok(cluster.node(other).address(), &["SET", "key", "2"]);
     let read = conn.call(&["GET", "key"]);
     assert!(
         read.as_ref().map_or(true, |reply| reply.is_error() || reply.text() == "2"),
@@ -277,34 +288,35 @@ fn a_leader_takes_itself_out() {
     cluster.kill9(leader);
     cluster.wipe(leader);
     cluster.up(leader);
-    let is_in = || voters(&cluster, other).len() == 3;
-    assert!(process::eventually(PATIENCE, is_in), "{}", cluster.node(leader).log());
+    await_voters(&cluster, other, 3);
     cluster.assert_equal();
 }
 
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
+#[ignore = "slow"]
 fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    insist(cluster.node(0).address(), &["SET", "key", "1"]);
+    call_ok(cluster.node(0).address(), &["SET", "key", "1"]);
     let leader = cluster.leader();
     let (needed, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     let id =
-        field(&insist(cluster.node(needed).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
+        field(&call_ok(cluster.node(needed).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
     cluster.kill9(dead);
     // It is there for a second more, as far as anybody knows.
     std::thread::sleep(Duration::from_millis(1500));
     let mut conn = cluster.node(leader).connect();
     let refused = conn.call(&["CAIRN.RAFT", "REMOVE", &id]).expect("answered").text();
     assert!(refused.contains("nothing could be agreed on"), "{refused}");
-    insist(cluster.node(leader).address(), &["SET", "key", "2"]);
+    call_ok(cluster.node(leader).address(), &["SET", "key", "2"]);
     cluster.up(dead);
     cluster.assert_equal();
 }
 
 /// A node that dies while it is taken in, and comes back with another new disk, is taken in.
 #[test]
+#[ignore = "slow"]
 fn a_newcomer_that_dies_keeps_nobody_out() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -320,7 +332,7 @@ fn a_newcomer_that_dies_keeps_nobody_out() {
         cluster.up(at);
     }
     let is_in = || {
-        let status = insist(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]);
+        let status = call_ok(cluster.node(leader).address(), &["CAIRN.RAFT", "STATUS"]);
         let members = members(&status);
         members.len() == 3 && members.iter().all(|(_, votes)| *votes)
     };
@@ -331,11 +343,12 @@ fn a_newcomer_that_dies_keeps_nobody_out() {
 /// Going by `cairn health --ready`, as an operator's script does.
 // Promise: failures.md#births-and-addresses
 #[test]
+#[ignore = "slow"]
 fn disks_are_replaced_one_after_the_other() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     cluster.leader();
-    insist(cluster.addresses()[0], &["SET", "k", "v"]);
+    call_ok(cluster.addresses()[0], &["SET", "k", "v"]);
     for at in 0..3 {
         cluster.kill9(at);
         cluster.wipe(at);
@@ -344,6 +357,6 @@ fn disks_are_replaced_one_after_the_other() {
         let is_ready = || is_well(address, &["--ready"]);
         assert!(process::eventually(PATIENCE, is_ready), "{}", cluster.node(at).log());
     }
-    assert_eq!(insist(cluster.addresses()[1], &["GET", "k"]).text(), "v");
+    assert_eq!(call_ok(cluster.addresses()[1], &["GET", "k"]).text(), "v");
     cluster.assert_equal();
 }

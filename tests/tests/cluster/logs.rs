@@ -3,11 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::scratch::{Medium, Scratch};
 
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
+#[ignore = "slow"]
 fn nodes_whose_logs_nobody_takes_elect_a_leader_and_stop_in_order() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
@@ -19,12 +20,12 @@ fn nodes_whose_logs_nobody_takes_elect_a_leader_and_stop_in_order() {
     });
     let mut cluster = Cluster::of(options.collect()).started();
     let addresses = cluster.addresses();
-    insist(addresses[0], &["SET", "key", "1"]);
+    call_ok(addresses[0], &["SET", "key", "1"]);
     for round in 0..3 {
         let leader = cluster.leader();
         cluster.kill9(leader);
         let other = (leader + 1) % 3;
-        insist(addresses[other], &["SET", "key", &round.to_string()]);
+        call_ok(addresses[other], &["SET", "key", &round.to_string()]);
         cluster.up(leader);
     }
     for at in 0..3 {
@@ -34,6 +35,6 @@ fn nodes_whose_logs_nobody_takes_elect_a_leader_and_stop_in_order() {
         assert!(sent.success());
     }
     std::thread::sleep(Duration::from_millis(200));
-    assert_eq!(insist(addresses[1], &["GET", "key"]).text(), "2");
+    assert_eq!(call_ok(addresses[1], &["GET", "key"]).text(), "2");
     cluster.assert_equal();
 }

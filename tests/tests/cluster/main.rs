@@ -25,7 +25,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
 use cairn_tests::node::is_well;
 use cairn_tests::process;
 use cairn_tests::rng::{Rng, seeds};
@@ -51,24 +51,24 @@ fn three_equal_command_lines_make_one_cluster_once() {
     cluster.nodes = vec![first, second, third];
     let addresses = cluster.addresses();
     for (at, address) in addresses.iter().enumerate() {
-        insist(*address, &["SET", &format!("key{at}"), "value"]);
+        call_ok(*address, &["SET", &format!("key{at}"), "value"]);
     }
     for address in &addresses {
-        let reply = insist(*address, &["MGET", "key0", "key1", "key2"]);
+        let reply = call_ok(*address, &["MGET", "key0", "key1", "key2"]);
         assert!(reply.items().iter().all(|value| value.text() == "value"), "{reply:?}");
-        assert_eq!(insist(*address, &["WAIT", "1", "1000"]).int().map(|n| n >= 1), Some(true));
-        let both = insist(*address, &["WAITAOF", "1", "1", "1000"]);
+        assert_eq!(call_ok(*address, &["WAIT", "1", "1000"]).int().map(|n| n >= 1), Some(true));
+        let both = call_ok(*address, &["WAITAOF", "1", "1", "1000"]);
         let [local, replicas] = both.items() else { panic!("{both:?}") };
         assert!(local.int() == Some(1) && replicas.int() >= Some(1), "{both:?}");
     }
     let leader = cluster.leader();
-    let role = insist(addresses[leader], &["ROLE"]);
+    let role = call_ok(addresses[leader], &["ROLE"]);
     assert_eq!((role.items()[0].text(), role.items()[2].items().len()), ("master".into(), 2));
-    let status = insist(addresses[leader], &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(addresses[leader], &["CAIRN.RAFT", "STATUS"]);
     assert_eq!(status.items().len(), 30, "{status:?}");
     cluster.kill9(0);
     cluster.up(0);
-    assert_eq!(insist(addresses[0], &["GET", "key1"]).text(), "value");
+    assert_eq!(call_ok(addresses[0], &["GET", "key1"]).text(), "value");
     cluster.assert_equal();
 }
 
@@ -76,6 +76,7 @@ fn three_equal_command_lines_make_one_cluster_once() {
 /// was written before it through any node.
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn reads_by_index_need_no_lease() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -84,18 +85,19 @@ fn reads_by_index_need_no_lease() {
     let addresses = cluster.addresses();
     for round in 0..30 {
         let value = round.to_string();
-        insist(addresses[round % 3], &["SET", "key", &value]);
+        call_ok(addresses[round % 3], &["SET", "key", &value]);
         for address in &addresses {
-            assert_eq!(insist(*address, &["GET", "key"]).text(), value);
+            assert_eq!(call_ok(*address, &["GET", "key"]).text(), value);
         }
     }
-    let status = insist(addresses[cluster.leader()], &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(addresses[cluster.leader()], &["CAIRN.RAFT", "STATUS"]);
     let lease = status.items().chunks(2).find(|pair| pair[0].text() == "lease_ms");
     assert_eq!(lease.and_then(|pair| pair[1].int()), Some(0));
 }
 
 /// Replies of any length come through any node, among others in one pipeline.
 #[test]
+#[ignore = "slow"]
 fn long_replies_come_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -141,11 +143,12 @@ fn a_wrong_secret_or_none_is_refused() {
 /// Increments under WATCH through every node: as many as EXEC confirmed.
 // Promise: consistency.md#transactions-and-watch
 #[test]
+#[ignore = "slow"]
 fn transactions_under_watch_work_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
-    insist(addresses[0], &["SET", "count", "0"]);
+    call_ok(addresses[0], &["SET", "count", "0"]);
     let confirmed = AtomicU64::new(0);
     let aborted = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -175,7 +178,7 @@ fn transactions_under_watch_work_through_any_node() {
     });
     let (confirmed, aborted) = (confirmed.into_inner(), aborted.into_inner());
     println!("{confirmed} confirmed, {aborted} aborted");
-    assert_eq!(insist(addresses[1], &["GET", "count"]).text(), confirmed.to_string());
+    assert_eq!(call_ok(addresses[1], &["GET", "count"]).text(), confirmed.to_string());
     assert!(confirmed > 0 && aborted > 0);
     cluster.assert_equal();
 }
@@ -260,7 +263,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
     let known = known.into_inner().expect("no client panics");
     assert_eq!(known.acknowledged.len(), 4, "a client never got through");
     for (key, acknowledged) in &known.acknowledged {
-        let got = insist(addresses[0], &["GET", key]).text();
+        let got = call_ok(addresses[0], &["GET", key]).text();
         let got: u64 = got.parse().unwrap_or(0);
         let open = known.open.get(key).is_some_and(|open| open.contains(&got));
         assert!(got == *acknowledged || open, "{key}: {acknowledged} acknowledged, {got} there");
@@ -273,6 +276,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
 /// the same state hash. `CAIRN_ROUNDS=n` kills oftener.
 // Promise: consistency.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn kills_lose_nothing_and_replicas_end_alike() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
@@ -294,12 +298,12 @@ fn kills_lose_nothing_and_replicas_end_alike() {
             fallen.iter().for_each(|at| cluster.kill9(*at));
             if fallen == [leader] {
                 let since = Instant::now();
-                insist(cluster.addresses()[0], &["SET", "probe", "x"]);
+                call_ok(cluster.addresses()[0], &["SET", "probe", "x"]);
                 gaps.push(since.elapsed());
             }
             std::thread::sleep(Duration::from_millis(rng.below(400)));
             fallen.iter().for_each(|at| cluster.up(*at));
-            insist(cluster.addresses()[2], &["SET", "probe", "y"]);
+            call_ok(cluster.addresses()[2], &["SET", "probe", "y"]);
         }
     });
     println!("no writes after the leader was killed for {gaps:?}");
@@ -308,6 +312,7 @@ fn kills_lose_nothing_and_replicas_end_alike() {
 
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
@@ -316,7 +321,7 @@ fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
     let leader = cluster.leader();
     under_load(&mut cluster, seed, |cluster| {
         process::pause(cluster.node(leader).pid());
-        insist(cluster.node((leader + 1) % 3).address(), &["SET", "probe", "x"]);
+        call_ok(cluster.node((leader + 1) % 3).address(), &["SET", "probe", "x"]);
         process::signal(cluster.node(leader).pid(), "CONT");
         std::thread::sleep(Duration::from_millis(500));
     });
@@ -331,7 +336,7 @@ fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
     assert!(read.as_ref().map_or(true, |reply| reply.is_error()), "{read:?}");
     assert!(is_well(address, &[]) && !is_well(address, &["--ready"]));
     others.iter().for_each(|at| process::signal(cluster.node(*at).pid(), "CONT"));
-    insist(address, &["SET", "probe", "again"]);
+    call_ok(address, &["SET", "probe", "again"]);
     assert!(process::eventually(Duration::from_secs(5), || is_well(address, &["--ready"])));
     cluster.assert_equal();
 }
@@ -340,6 +345,7 @@ fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
 /// gets a whole pool first.
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -383,6 +389,7 @@ fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
 /// So it is in every shard that it votes on: here in three that hold the data, beside the first.
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -393,7 +400,7 @@ fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
     await_spread(address, 3, Duration::from_secs(30));
     cluster.kill9(1);
     let value = "v".repeat(100_000);
-    (0..600).for_each(|key| drop(insist(address, &["SET", &format!("key:{key}"), &value])));
+    (0..600).for_each(|key| drop(call_ok(address, &["SET", &format!("key:{key}"), &value])));
     cluster.up(1);
     let is_ready = || is_well(cluster.node(1).address(), &["--ready"]);
     assert!(process::eventually(Duration::from_secs(30), is_ready), "{}", cluster.node(1).log());
@@ -410,6 +417,7 @@ fn a_member_that_was_away_is_ready_once_all_its_shards_have_caught_up() {
 /// All three are stopped and started in turn; a client of a node that stays sees no error.
 // Promise: consistency.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_fails_no_request() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -460,7 +468,7 @@ pub(crate) fn fill(address: SocketAddr, count: u64, times: u64) {
 
 /// The index of an entry that a node's CAIRN.RAFT STATUS names.
 fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
-    let status = insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     status.field(name).and_then(|index| index.int()).expect("an index")
 }
 
@@ -468,6 +476,7 @@ fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
 /// disk, which takes the place of the old.
 // Promise: failures.md#a-member-that-was-away
 #[test]
+#[ignore = "slow"]
 fn who_was_away_too_long_gets_the_whole_pool() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -475,7 +484,7 @@ fn who_was_away_too_long_gets_the_whole_pool() {
     plan.set("epoch-ms", "50");
     let mut cluster = plan.started();
     let away = (cluster.leader() + 1) % 3;
-    insist(cluster.node(away).address(), &["CAIRN.SNAPSHOT", "CREATE", "before"]);
+    call_ok(cluster.node(away).address(), &["CAIRN.SNAPSHOT", "CREATE", "before"]);
     cluster.stop(away);
     let address = cluster.addresses()[0];
     let leader = cluster.leader();
@@ -486,10 +495,10 @@ fn who_was_away_too_long_gets_the_whole_pool() {
         fill(address, 2000, 20);
         assert!(start.elapsed() < Duration::from_secs(30), "{had} entries are kept");
     }
-    insist(address, &["EXPIRE", "fill-7", "1000"]);
+    call_ok(address, &["EXPIRE", "fill-7", "1000"]);
     cluster.up(away);
     let since = Instant::now();
-    insist(cluster.node(away).address(), &["SET", "probe", "x"]);
+    call_ok(cluster.node(away).address(), &["SET", "probe", "x"]);
     let has_all = || {
         let keys = cluster.node(away).info("db0");
         keys.starts_with("keys=2001,")
@@ -502,13 +511,13 @@ fn who_was_away_too_long_gets_the_whole_pool() {
     cluster.wipe(away);
     cluster.up(away);
     let is_in = || {
-        let status = insist(cluster.node(away).address(), &["CAIRN.RAFT", "STATUS"]);
+        let status = call_ok(cluster.node(away).address(), &["CAIRN.RAFT", "STATUS"]);
         let members = status.items().last().map_or(0, |members| members.items().len());
         members == 3 && cluster.node(away).info("db0").starts_with("keys=2001,")
     };
     assert!(process::eventually(Duration::from_secs(60), is_in), "{}", cluster.node(away).log());
     // It heard of its leader before it knew where that is.
-    insist(cluster.node(away).address(), &["SET", "probe", "through the newcomer"]);
+    call_ok(cluster.node(away).address(), &["SET", "probe", "through the newcomer"]);
     cluster.assert_equal();
 }
 
@@ -516,6 +525,7 @@ fn who_was_away_too_long_gets_the_whole_pool() {
 /// lead meanwhile, and the others can be asked how they stand.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
+#[ignore = "slow"]
 fn a_slow_command_deposes_nobody() {
     const MEMBERS: usize = 100_000;
     let scratch = Scratch::new(Medium::Memory);
@@ -552,7 +562,7 @@ fn a_slow_command_deposes_nobody() {
             while !over.load(Ordering::Relaxed) {
                 for node in cluster.nodes.iter().flatten() {
                     let since = Instant::now();
-                    let status = insist(node.address(), &["CAIRN.RAFT", "STATUS"]);
+                    let status = call_ok(node.address(), &["CAIRN.RAFT", "STATUS"]);
                     assert!(!status.items().is_empty(), "{status:?}");
                     longest = longest.max(since.elapsed());
                 }

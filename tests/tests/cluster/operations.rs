@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply};
@@ -82,7 +82,7 @@ fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> 
         .iter_mut()
         .for_each(|conn| assert_eq!(conn.call(&["PING"]).expect("answered").text(), "PONG"));
     process::pause(sleeper.pid());
-    insist(leader, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+    call_ok(leader, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
     await_spread(leader, shards, PATIENCE);
     for (conn, request) in conns.iter_mut().zip(requests) {
         conn.queue(request);
@@ -94,24 +94,26 @@ fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> 
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn a_node_that_missed_new_shards_flushes_all_of_them() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     for (shards, command) in [(2, "FLUSHDB"), (4, "FLUSHDB"), (6, "FLUSHALL")] {
         let leader = cluster.node(cluster.leader()).address();
-        insist(leader, &["SET", "key:0", "v"]);
+        call_ok(leader, &["SET", "key:0", "v"]);
         fill(&mut open(leader, PATIENCE).expect("it listens"));
         assert_eq!(ask_after_a_pause(&cluster, shards, &[&[command]]), ["OK"], "{shards} shards");
-        assert_eq!(insist(leader, &["DBSIZE"]).int(), Some(0), "{shards} shards");
+        assert_eq!(call_ok(leader, &["DBSIZE"]).int(), Some(0), "{shards} shards");
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let address = cluster.node(cluster.leader()).address();
-    insist(address, &["SET", "key:0", "v"]);
+    call_ok(address, &["SET", "key:0", "v"]);
     fill(&mut open(address, PATIENCE).expect("it listens"));
     for shards in [2, 4] {
         let library =
@@ -122,12 +124,13 @@ fn a_node_that_missed_new_shards_counts_all_keys_and_loads_functions_everywhere(
             [KEYS.to_string(), "lib".to_owned()]
         );
         for key in key_of_each(&layout(address)) {
-            assert_eq!(insist(address, &["FCALL", "f", "1", &key]).int(), Some(shards as i64));
+            assert_eq!(call_ok(address, &["FCALL", "f", "1", &key]).int(), Some(shards as i64));
         }
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").set("shards", "2").start();
@@ -145,6 +148,7 @@ fn a_function_that_one_shard_has_no_memory_for_is_an_error() {
 
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), 3, 3, "1");
@@ -158,7 +162,7 @@ fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
     assert!(eventually(PATIENCE, is_everywhere), "{:#}", layout(address));
     let mut conn = open(address, PATIENCE).expect("it listens");
     fill(&mut conn);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
     cluster.kill9(down);
     let refusal = conn.call(&["FLUSHALL"]).expect("answered").text();
     assert!(refusal.starts_with("CLUSTERDOWN"), "{refusal}");
@@ -167,12 +171,13 @@ fn a_shard_that_is_down_makes_a_flush_fail_whole_and_a_drop_wait() {
     assert_eq!(layout(address)["operation"], "CAIRN.SNAPSHOT DROP");
     cluster.up(down);
     assert!(eventually(PATIENCE, || layout(address)["operation"].is_null()));
-    assert_eq!(insist(address, &["DBSIZE"]).int(), Some(KEYS as i64));
+    assert_eq!(call_ok(address, &["DBSIZE"]).int(), Some(KEYS as i64));
     // Any shard that still had the snapshot would refuse the name.
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flush_that_a_long_script_refuses_blocks_no_other_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("shards", "2");
@@ -199,29 +204,30 @@ fn a_flush_that_a_long_script_refuses_blocks_no_other_shard() {
 fn a_tenant_can_be_deleted_from_a_node_that_is_over_its_limit() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
-    insist(node.address(), &["CAIRN.TENANT", "CREATE", "ada"]);
+    call_ok(node.address(), &["CAIRN.TENANT", "CREATE", "ada"]);
     let (mut conn, value) = (node.connect(), "v".repeat(200_000));
     for key in 0..120 {
-        insist(node.address(), &["CAIRN.IN", "@ada", "SET", &key.to_string(), &value]);
+        call_ok(node.address(), &["CAIRN.IN", "@ada", "SET", &key.to_string(), &value]);
     }
-    insist(node.address(), &["CONFIG", "SET", "maxmemory", "16mb"]);
+    call_ok(node.address(), &["CONFIG", "SET", "maxmemory", "16mb"]);
     assert!(conn.call(&["SET", "k", "v"]).expect("answered").text().starts_with("OOM"));
     assert_eq!(conn.call(&["CAIRN.IN", "@ada", "DEL", "0"]).expect("answered").text(), "1");
     assert_eq!(conn.call(&["CAIRN.TENANT", "DELETE", "ada"]).expect("answered").text(), "1");
-    assert!(insist(node.address(), &["ACL", "GETUSER", "ada"]).is_null());
+    assert!(call_ok(node.address(), &["ACL", "GETUSER", "ada"]).is_null());
 }
 
 /// Each key is written after the one before it, so the keys that outlive a flush must be the last ones.
 // Promise: shards.md#operations-on-all-shards
 #[test]
+#[ignore = "slow"]
 fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let (writes_at, address) = (cluster.node(0).address(), cluster.node(1).address());
-    insist(address, &["SET", "ready", "1"]);
+    call_ok(address, &["SET", "ready", "1"]);
     let mut while_moving = 0;
     for shards in [2, 3, 5, 8] {
-        insist(address, &["FLUSHALL"]);
+        call_ok(address, &["FLUSHALL"]);
         fill(&mut open(address, PATIENCE).expect("it listens"));
         let is_over = AtomicBool::new(false);
         let written = std::thread::scope(|scope| {
@@ -234,19 +240,19 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
                 count
             });
             let stop = StopOnDrop(&is_over);
-            insist(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+            call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
             // The newest shard has been given slots, and has not got all of them.
             let is_moving = || {
                 let layout = layout(address);
                 layout["is_moving"] == true && layout["shards"][shards]["slots"][0].is_array()
             };
             while_moving += u32::from(eventually(Duration::from_secs(10), is_moving));
-            insist(address, &["FLUSHDB"]);
+            call_ok(address, &["FLUSHDB"]);
             await_spread(address, shards, PATIENCE);
             drop(stop);
             writer.join().expect("the writer does not panic")
         });
-        let keys = insist(address, &["KEYS", "*"]);
+        let keys = call_ok(address, &["KEYS", "*"]);
         let number = |key: &Reply| key.text().parse().unwrap_or_else(|_| panic!("{key:?} is back"));
         let mut left: Vec<u64> = keys.items().iter().map(number).collect();
         left.sort_unstable();
@@ -255,7 +261,7 @@ fn a_flush_is_atomic_over_shards_also_while_keys_migrate() {
             "of {written}: {left:?}"
         );
     }
-    assert!(while_moving > 0, "late: no flush met a migration");
+    assert!(while_moving > 0, "no flush met a migration");
 }
 
 /// Ends the writer even if the test fails.

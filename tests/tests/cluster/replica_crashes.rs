@@ -11,6 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A node that died after its replica had left, and before the pool was removed, finishes that and serves.
 #[test]
+#[ignore = "slow"]
 fn what_a_replica_left_behind_goes_with_the_next_start() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());

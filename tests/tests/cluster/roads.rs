@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, call_retrying, open};
 use cairn_tests::process;
 use cairn_tests::resp::{Conn, Reply, push_request};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -25,7 +25,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let addresses = cluster.addresses();
-    insist(addresses[follower], &["MSET", "a", "1", "k", "1"]);
+    call_ok(addresses[follower], &["MSET", "a", "1", "k", "1"]);
     let mut conn = open(addresses[follower], PATIENCE).expect("a connection");
     let endings: [&[&str]; 4] = [
         &["UNWATCH"],
@@ -38,7 +38,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
         for transaction in transactions {
             call(&mut conn, "WATCH k");
             ending.iter().for_each(|command| drop(call(&mut conn, command)));
-            insist(addresses[follower], &["INCR", "k"]);
+            call_ok(addresses[follower], &["INCR", "k"]);
             call(&mut conn, "MULTI");
             transaction.iter().for_each(|command| drop(call(&mut conn, command)));
             let reply = call(&mut conn, "EXEC");
@@ -48,7 +48,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
     // What is watched still aborts.
     for transaction in transactions {
         call(&mut conn, "WATCH k");
-        insist(addresses[follower], &["INCR", "k"]);
+        call_ok(addresses[follower], &["INCR", "k"]);
         call(&mut conn, "MULTI");
         transaction.iter().for_each(|command| drop(call(&mut conn, command)));
         assert!(call(&mut conn, "EXEC").is_null(), "{transaction:?}");
@@ -71,7 +71,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
     cluster.up(follower);
     if cluster.leader() == leader {
         let mut conn = open(addresses[follower], PATIENCE).expect("a connection");
-        insist(addresses[follower], &["GET", "a"]);
+        call_ok(addresses[follower], &["GET", "a"]);
         call(&mut conn, "WATCH a");
         assert_eq!(kept(&cluster), "1", "that of the node's former life is gone");
     }
@@ -79,12 +79,13 @@ fn what_is_no_longer_watched_aborts_nothing() {
 
 /// Neither WATCH, nor one behind an UNWATCH, waits for a leader that does not answer any more.
 #[test]
+#[ignore = "slow"]
 fn watch_does_not_wait_for_a_leader_that_is_gone() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let address = cluster.node((leader + 1) % 3).address();
-    insist(address, &["SET", "k", "1"]);
+    call_ok(address, &["SET", "k", "1"]);
     let mut conns = [(); 2].map(|()| open(address, PATIENCE).expect("a connection"));
     call(&mut conns[1], "WATCH k");
     process::pause(cluster.node(leader).pid());
@@ -101,13 +102,14 @@ fn watch_does_not_wait_for_a_leader_that_is_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_transaction_without_a_leader_has_one_reply() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let left = (leader + 1) % 3;
     let address = cluster.node(left).address();
-    insist(address, &["SET", "key", "value"]);
+    call_ok(address, &["SET", "key", "value"]);
     cluster.kill9(leader);
     cluster.kill9((leader + 2) % 3);
     // A read ends when the node has given its leader up. A write before that would be in doubt for half a minute.
@@ -127,6 +129,7 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wait_is_answered_through_any_node_and_ends_with_its_client() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -185,6 +188,7 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
 
 /// What others write after a client's own write does not keep its WAIT.
 #[test]
+#[ignore = "slow"]
 fn wait_does_not_wait_for_later_writes() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -216,6 +220,7 @@ fn wait_does_not_wait_for_later_writes() {
 
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn a_follower_says_how_old_its_reads_may_be() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -233,7 +238,7 @@ fn a_follower_says_how_old_its_reads_may_be() {
     std::thread::sleep(Duration::from_millis(2500));
     let (link, stale) = (cluster.node(left).info("master_link_status"), number("stale_ms"));
     let ago = number("master_last_io_seconds_ago");
-    let status = insist(cluster.node(left).address(), &["CAIRN.RAFT", "STATUS"]);
+    let status = call_ok(cluster.node(left).address(), &["CAIRN.RAFT", "STATUS"]);
     others.iter().for_each(|at| process::signal(cluster.node(*at).pid(), "CONT"));
     assert_eq!(link, "down");
     assert!((2000..20_000).contains(&stale), "{stale}");
@@ -248,6 +253,7 @@ fn a_follower_says_how_old_its_reads_may_be() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pieces_of_a_value_whose_set_was_cut_off_are_freed() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -269,12 +275,12 @@ fn pieces_of_a_value_whose_set_was_cut_off_are_freed() {
         cluster.kill9(leader);
     });
     cluster.up(leader);
-    insist(cluster.node(at).address(), &["SET", "short", "v"]);
+    call_ok(cluster.node(at).address(), &["SET", "short", "v"]);
     for at in 0..3 {
         let is_freed = || used(&cluster, at) < before + (4 << 20);
         assert!(process::eventually(PATIENCE, is_freed), "{}", used(&cluster, at));
     }
-    assert_eq!(insist(cluster.node(at).address(), &["EXISTS", "long"]).int(), Some(0));
+    assert_eq!(call_ok(cluster.node(at).address(), &["EXISTS", "long"]).int(), Some(0));
     cluster.assert_equal();
 }
 
@@ -283,6 +289,7 @@ fn pieces_of_a_value_whose_set_was_cut_off_are_freed() {
 /// More than one record of the log can hold.
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
+#[ignore = "slow"]
 fn a_delete_of_very_many_names_is_answered_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -302,12 +309,14 @@ fn a_delete_of_very_many_names_is_answered_through_any_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_value_arrives_whole_though_its_leader_dies_meanwhile() {
     let (reply, len) = set_long_value_while_nodes_die(1);
     assert_eq!((&*reply.expect("answered").text(), len), ("OK", Some(256 << 20)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_left_of_a_lost_command_is_executed_for_nobody_else() {
     let (reply, len) = set_long_value_while_nodes_die(2);
     assert!(!reply.as_ref().is_ok_and(|reply| !reply.is_error()), "{reply:?}");
@@ -335,13 +344,16 @@ fn set_long_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Opti
         set.join().expect("no panic")
     });
     cluster.up(leader);
-    assert_eq!(insist(through, &["SETRANGE", "next", "0", "own"]).int(), Some(3));
-    assert_eq!(insist(through, &["GET", "next"]).text(), "own");
-    (reply, insist(through, &["STRLEN", "long"]).int())
+    // A node that has lacked a majority for long refuses at once, until the election.
+    let written = call_retrying(through, &["CLUSTERDOWN"], &["SETRANGE", "next", "0", "own"]);
+    assert_eq!(written.int(), Some(3));
+    assert_eq!(call_ok(through, &["GET", "next"]).text(), "own");
+    (reply, call_ok(through, &["STRLEN", "long"]).int())
 }
 
 /// Many long values in one pipeline are not all made at once where the shard is led.
 #[test]
+#[ignore = "slow"]
 fn a_pipeline_of_long_values_through_a_follower_needs_little_memory() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -415,7 +427,7 @@ fn insist_on_room(cluster: &Cluster, at: usize, patience: Duration) {
     let used = || cluster.node(at).info("pool_used_bytes").parse::<usize>().expect("a number");
     let is_freed = || {
         // Commits go on, so that what is dead may be freed.
-        insist(cluster.node(at).address(), &["SET", "tick", "x"]);
+        call_ok(cluster.node(at).address(), &["SET", "tick", "x"]);
         used() < LONG_BYTES / 2
     };
     assert!(process::eventually(patience, is_freed), "{} bytes used", used());
@@ -423,6 +435,7 @@ fn insist_on_room(cluster: &Cluster, at: usize, patience: Duration) {
 
 /// A client of a follower goes in the middle of a long reply.
 #[test]
+#[ignore = "slow"]
 fn what_nobody_fetches_of_a_long_reply_is_forgotten() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
@@ -434,6 +447,7 @@ fn what_nobody_fetches_of_a_long_reply_is_forgotten() {
 /// Nor does a client of a follower hold the leader's pool that takes its long replies slowly; and it
 /// may take nothing for half a minute and more.
 #[test]
+#[ignore = "slow"]
 fn a_slow_client_of_a_follower_holds_no_room_and_is_answered() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
@@ -451,6 +465,7 @@ fn a_slow_client_of_a_follower_holds_no_room_and_is_answered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_read_too_long_to_be_sent_on_is_refused_at_once() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -529,6 +544,7 @@ fn pipelines(id: usize, plan: Plan, addresses: &[SocketAddr], stop: &AtomicBool)
 /// and of clients that know all nodes: each request is answered.
 // Promise: consistency.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_fails_no_pipeline() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -538,7 +554,7 @@ fn a_rolling_restart_fails_no_pipeline() {
         let all = cluster.addresses();
         const CLIENTS: usize = 8;
         for id in 0..CLIENTS {
-            insist(all[0], &["SET", &format!("counter-{id}"), "0"]);
+            call_ok(all[0], &["SET", &format!("counter-{id}"), "0"]);
         }
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -563,7 +579,7 @@ fn a_rolling_restart_fails_no_pipeline() {
             let (mut count, mut closed) = (0, 0);
             for (id, client) in clients.into_iter().enumerate() {
                 let seen = client.join().expect("no request failed");
-                let counted = insist(all[0], &["GET", &format!("counter-{id}")]).text();
+                let counted = call_ok(all[0], &["GET", &format!("counter-{id}")]).text();
                 assert_eq!(counted, seen.counted.to_string(), "client {id}: done twice, or lost");
                 (count, closed) = (count + seen.pipelines, closed + seen.closed);
             }
@@ -576,6 +592,7 @@ fn a_rolling_restart_fails_no_pipeline() {
 /// Though its connection does with what is old: what it reads is what EXEC goes by.
 // Promise: consistency.md#reads
 #[test]
+#[ignore = "slow"]
 fn what_is_read_behind_watch_is_never_old() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -594,10 +611,11 @@ fn what_is_read_behind_watch_is_never_old() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_read_of_several_shards_behind_watch_is_never_old() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
-    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_spread(cluster.node(0).address(), 3, PATIENCE);
     let [mut writer, mut reader] = [0, 1].map(|at| cluster.node(at).connect());
     assert_eq!(call(&mut reader, "READONLY").text(), "OK");
@@ -610,6 +628,7 @@ fn what_is_read_of_several_shards_behind_watch_is_never_old() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_has_another_node_lead() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -636,6 +655,6 @@ fn failover_has_another_node_lead() {
         assert!(start.elapsed() < PATIENCE, "{next} does not lead");
         std::thread::sleep(Duration::from_millis(5));
     }
-    insist(addresses[leader], &["SET", "a", "1"]);
+    call_ok(addresses[leader], &["SET", "a", "1"]);
     cluster.assert_equal();
 }

@@ -8,6 +8,7 @@ use cairn_tests::rng::seeds;
 // Promise: search.md#the-index-is-part-of-the-data
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn indexes_databases_and_artifacts_follow_their_model_while_data_move_and_nodes_fail() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");

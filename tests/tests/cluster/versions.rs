@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_protocol::cluster::envelope::FEATURES;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::node::binary;
 use cairn_tests::process::eventually;
 use cairn_tests::queues::Queues;
@@ -126,7 +126,7 @@ struct Roll {
 impl Roll {
     fn of(cluster: Cluster) -> Roll {
         cluster.leader();
-        insist(cluster.addresses()[0], &["SET", "probe", "x"]);
+        call_ok(cluster.addresses()[0], &["SET", "probe", "x"]);
         Roll { cluster, written: Vec::new() }
     }
 
@@ -197,9 +197,9 @@ impl Roll {
     fn assert_answered(&self, at: usize) {
         let addresses = self.cluster.addresses();
         let value = format!("through node {at}, {} before", self.written.len());
-        insist(addresses[at], &["SET", "probe", &value]);
+        call_ok(addresses[at], &["SET", "probe", &value]);
         for address in addresses {
-            assert_eq!(insist(address, &["GET", "probe"]).text(), value);
+            assert_eq!(call_ok(address, &["GET", "probe"]).text(), value);
         }
     }
 
@@ -207,7 +207,7 @@ impl Roll {
     fn assert_kept(self) {
         let addresses = self.cluster.addresses();
         for (at, Written { key, last, .. }) in self.written.iter().enumerate() {
-            let there = insist(addresses[at % 3], &["GET", key]).text();
+            let there = call_ok(addresses[at % 3], &["GET", key]).text();
             assert_eq!(there, last.to_string(), "{key}");
         }
         self.cluster.assert_equal();
@@ -221,12 +221,12 @@ fn catches_up(cluster: &Cluster, at: usize) -> bool {
         pair.map(|pair| pair[1].clone()).expect("the field")
     };
     let id = {
-        let status = insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
+        let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
         field(&status, "node").text()
     };
     eventually(PATIENCE, || {
         std::thread::sleep(Duration::from_millis(50));
-        let leader = insist(cluster.node(cluster.leader()).address(), &["CAIRN.RAFT", "STATUS"]);
+        let leader = call_ok(cluster.node(cluster.leader()).address(), &["CAIRN.RAFT", "STATUS"]);
         let members = field(&leader, "members");
         let is_it = |m: &&cairn_tests::resp::Reply| field(m, "node").text() == id;
         let member = members.items().iter().find(is_it);
@@ -452,7 +452,7 @@ fn no_write_is_lost_while_the_released_build_is_replaced() {
     (0..3).for_each(|at| roll.replace(at, &ours));
     let switched = || (0..3).all(|at| roll.cluster.node(at).info("engine_switched") == "1");
     assert!(eventually(PATIENCE, switched), "{}", roll.cluster.node(0).log());
-    let filled = insist(roll.cluster.node(0).address(), &["KEYS", "fill-*"]);
+    let filled = call_ok(roll.cluster.node(0).address(), &["KEYS", "fill-*"]);
     assert_eq!(filled.items().len() as u64, KEYS);
     roll.assert_kept();
 }
@@ -515,7 +515,7 @@ fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
                 request.iter().any(|word| ["DBSIZE", "GET", "SUNIONCARD", "XREAD"].contains(word));
             let is_empty = is_read && through < at && (reply.is_null() || reply.int() == Some(0));
             assert!(reply.is_error() || is_empty, "{} through {through}: {reply:?}", request[0]);
-            insist(cluster.node(through).address(), &["INCR", "count"]);
+            call_ok(cluster.node(through).address(), &["INCR", "count"]);
         }
         cluster.stop(at);
         cluster.program_for(at, ours);
@@ -541,7 +541,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
         cluster.up(at);
         assert!(catches_up(&cluster, at), "{}", cluster.node(at).log());
     }
-    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
     await_spread(cluster.node(0).address(), 6, PATIENCE);
     for at in 0..2 {
         let mut conn = cluster.node(at).connect();
@@ -551,7 +551,7 @@ fn no_shard_logs_what_a_released_member_does_not_know() {
                 let reply = conn.call(request).expect("answered");
                 assert!(reply.is_error(), "{request:?} through {at}: {reply:?}");
             }
-            insist(cluster.node(2).address(), &["INCR", &key]);
+            call_ok(cluster.node(2).address(), &["INCR", &key]);
         }
     }
 }
@@ -570,7 +570,7 @@ fn merges_wait_until_the_released_build_is_gone() {
     let mut old = Vec::new();
     for at in 0..3 {
         let branch = ["CAIRN.IN", "100", "CAIRN.DB", "BRANCH"];
-        old.push(insist(cluster.node(0).address(), &branch).text());
+        old.push(call_ok(cluster.node(0).address(), &branch).text());
         for line in ["MERGE %", "ADOPT % IFUNCHANGED", "CHANGES k DB %", "SET SCHEDULE 60 1"] {
             let reply = say(&cluster, &line.replace('%', &old[at]));
             assert!(reply.is_error() && !reply.text().starts_with("NOBASE"), "{line}: {reply:?}");
@@ -586,14 +586,14 @@ fn merges_wait_until_the_released_build_is_gone() {
         assert_eq!(say(&cluster, &format!("ADOPT {branch}")).text(), "OK");
     }
     let new = say(&cluster, "BRANCH").text();
-    insist(cluster.node(1).address(), &["CAIRN.IN", &new, "SET", "k", "v"]);
+    call_ok(cluster.node(1).address(), &["CAIRN.IN", &new, "SET", "k", "v"]);
     assert_eq!(say(&cluster, &format!("MERGE {new}")).items()[1].int(), Some(1));
     cluster.assert_equal();
 }
 
 fn sharded_of_released(scratch: &Scratch) -> Cluster {
     let cluster = of_released(scratch);
-    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
     await_spread(cluster.node(0).address(), 4, PATIENCE);
     cluster
 }
@@ -617,14 +617,14 @@ fn snapshots_work_whichever_build_coordinates() {
         for through in (0..3).chain(0..3) {
             let address = cluster.node(through).address();
             coordinators.insert((upgraded, cluster.leader() <= upgraded));
-            insist(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
-            insist(address, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
-            insist(address, &["FLUSHALL"]);
-            assert_eq!(insist(address, &["DBSIZE"]).int(), Some(0));
-            insist(address, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
-            assert_eq!(insist(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
-            insist(address, &["CAIRN.SNAPSHOT", "DROP", "s"]);
-            insist(cluster.node(cluster.leader()).address(), &["FAILOVER"]);
+            call_ok(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
+            call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "s"]);
+            call_ok(address, &["FLUSHALL"]);
+            assert_eq!(call_ok(address, &["DBSIZE"]).int(), Some(0));
+            call_ok(address, &["CAIRN.SNAPSHOT", "ROLLBACK", "s"]);
+            assert_eq!(call_ok(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
+            call_ok(address, &["CAIRN.SNAPSHOT", "DROP", "s"]);
+            call_ok(cluster.node(cluster.leader()).address(), &["FAILOVER"]);
         }
     }
     println!("upgraded nodes less one, and whether this build coordinated: {coordinators:?}");
@@ -640,7 +640,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded_of_released(&scratch);
     let address = cluster.node(0).address();
-    insist(address, &["CAIRN.CLUSTER", "REPLICAS", "1"]);
+    call_ok(address, &["CAIRN.CLUSTER", "REPLICAS", "1"]);
     let voters = || {
         layout(address)["shards"]
             .as_array()
@@ -661,7 +661,7 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     assert!(eventually(Duration::from_secs(120), is_settled), "{:?}", voters());
     let voters = voters().expect("they were told");
     let id_of = |at: usize| {
-        insist(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"])
+        call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"])
             .field("node")
             .map(|it| it.text())
     };
@@ -672,10 +672,10 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     };
     let down = (0..3).find(has_later_shard).expect("the shards lie on several nodes");
     let address = cluster.node((down + 1) % 3).address();
-    insist(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
-    insist(address, &["DEL", "a", "b", "c", "d"]);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "b"]);
+    call_ok(address, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    call_ok(address, &["DEL", "a", "b", "c", "d"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "b"]);
     cluster.stop(down);
     let ask = |words: &[&str]| {
         open(address, Duration::from_secs(60))
@@ -686,14 +686,14 @@ fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
     // The coordinator would go on trying the shard.
     (0..3).filter(|at| *at != down).for_each(|at| cluster.kill9(at));
     cluster.up_all(0..3);
-    insist(address, &["DBSIZE"]);
+    call_ok(address, &["DBSIZE"]);
     let refusal = ask(&["CAIRN.SNAPSHOT", "ROLLBACK", "a"]).text();
     assert!(refusal.starts_with("LATERSNAPSHOTS"), "{refusal}: {}", layout(address));
     assert!(ask(&["GET", "a"]).is_error(), "the released build is stuck");
     (0..3).for_each(|at| cluster.kill9(at));
     (0..3).for_each(|at| cluster.program_for(at, binary()));
     cluster.up_all(0..3);
-    assert_eq!(insist(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
+    assert_eq!(call_ok(address, &["EXISTS", "a", "b", "c", "d"]).int(), Some(4));
 }
 
 /// It would stop at the first entry that it is sent.
@@ -729,7 +729,7 @@ fn who_waits_is_served_while_the_released_build_is_replaced() {
     let mut cluster = of_released(&scratch);
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
-    insist(cluster.node(0).address(), &["SET", "warm", "up"]);
+    call_ok(cluster.node(0).address(), &["SET", "warm", "up"]);
     let queues = Queues::start(cluster.addresses(), 2, seed);
     for at in 0..3 {
         std::thread::sleep(Duration::from_secs(1));

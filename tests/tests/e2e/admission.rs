@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, blocked, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -81,6 +81,7 @@ fn exec(conn: &mut Conn, commands: &[&[&str]]) -> String {
 /// Redis 8.8 answers the same, but for the script that overshoots.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_script_is_refused_at_its_first_write_or_not_at_all() {
     under_each_limit(|_, conn, _| {
         let library = format!(
@@ -160,6 +161,7 @@ fn a_transaction_is_done_whole_or_refused_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn indexes_do_not_carry_a_write_beyond_the_margin() {
     let (_scratch, node) = start("noeviction");
     let mut conn = node.connect();
@@ -177,6 +179,7 @@ fn indexes_do_not_carry_a_write_beyond_the_margin() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_argument_goes_with_the_write_that_is_refused_on_trial() {
     let (_scratch, node) = start("noeviction");
     let mut conn = node.connect();
@@ -205,6 +208,7 @@ fn an_element_stays_where_a_waiting_client_finds_memory_full() {
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_cache_evicts_for_scripts_and_never_for_a_full_database() {
     let (_scratch, node) = start("allkeys-random");
     let (mut conn, value) = (node.connect(), "x".repeat(100_000));
@@ -235,6 +239,7 @@ fn a_cache_evicts_for_scripts_and_never_for_a_full_database() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_and_replays_admit_what_their_leader_did() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -242,14 +247,14 @@ fn replicas_and_replays_admit_what_their_leader_did() {
     let mut cluster = cluster.started();
     let (leader, addresses) = (cluster.leader(), cluster.addresses());
     let follower = addresses[(leader + 1) % 3];
-    insist(follower, &["RPUSH", "{q}jobs", "a", "b", "c"]);
-    insist(follower, &["SET", "{q}kept", "precious"]);
+    call_ok(follower, &["RPUSH", "{q}jobs", "a", "b", "c"]);
+    call_ok(follower, &["SET", "{q}kept", "precious"]);
     let mut conn = open(follower, PATIENCE).expect("it listens");
     fill(&mut conn);
     assert_eq!(eval(&mut conn, MOVES_JOB, "2 {q}jobs {q}taken"), "1");
     assert_eq!(eval(&mut conn, SWELLS, "1 {q}kept 15"), "OOM");
     cluster.kill9(leader);
-    assert_eq!(insist(follower, &["LLEN", "{q}taken"]).int(), Some(1));
+    assert_eq!(call_ok(follower, &["LLEN", "{q}taken"]).int(), Some(1));
     let mut conn = open(follower, PATIENCE).expect("it listens");
     assert_eq!(eval(&mut conn, MOVES_JOB, "2 {q}jobs {q}taken"), "2");
     assert_eq!(exec(&mut conn, &[&["RPOP", "{q}jobs"], &["LPUSH", "{q}taken", "a"]]), "OOM OOM");
@@ -259,10 +264,14 @@ fn replicas_and_replays_admit_what_their_leader_did() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_database_on_one_of_several_shards_does_nothing_by_halves() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 2, 3, "3");
-    insist(cluster.node(0).address(), &["CAIRN.IN", "42", "CAIRN.DB", "SET", "MAXMEMORY", "512kb"]);
+    call_ok(
+        cluster.node(0).address(),
+        &["CAIRN.IN", "42", "CAIRN.DB", "SET", "MAXMEMORY", "512kb"],
+    );
     let connect = |address| open(address, PATIENCE).expect("it listens");
     let mut conns: Vec<Conn> = cluster.addresses().into_iter().map(connect).collect();
     conns.iter_mut().for_each(|conn| check(conn, &[("SELECT 42", "OK")]));

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_tests::artifacts::{content, files, put, read};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions};
+use cairn_tests::node_log::Fault;
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -42,12 +43,14 @@ fn comes_to_be_whole(node: &Node) {
 
 // Promise: artifacts.md#damage
 #[test]
+#[ignore = "slow"]
 fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew() {
     let [scratch, kept] = [0; 2].map(|_| Scratch::new(Medium::Memory));
     let plan = Cluster::plan(scratch.path());
-    let options = (0..3).map(|at| plan.options(at).damaged().set("scrub-rate", "0"));
+    let options =
+        (0..3).map(|at| plan.options(at).expecting(Fault::Corruption).set("scrub-rate", "0"));
     let mut cluster = Cluster::of(options.collect()).started();
-    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
     put(&mut cluster.node(0).connect(), "k", &BYTES).expect("sealed");
     let all_are_whole =
         |cluster: &Cluster| (0..3).for_each(|at| comes_to_be_whole(cluster.node(at)));
@@ -75,9 +78,10 @@ fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew(
 
 // Promise: artifacts.md#damage
 #[test]
+#[ignore = "slow"]
 fn a_lone_node_refuses_a_damaged_artifact_and_says_so() {
     let [scratch, kept] = [0; 2].map(|_| Scratch::new(Medium::Memory));
-    let mut node = NodeOptions::new(scratch.path()).damaged().start();
+    let mut node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
     put(&mut node.connect(), "k", &BYTES).expect("sealed");
     flip(&node);
     assert!(eventually(PATIENCE, || node.info("artifacts_damaged") == "1"), "{}", node.log());

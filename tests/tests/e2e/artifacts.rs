@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_protocol::command::TABLE;
-use cairn_tests::artifacts::{Sealer, content, files, insist_on_reading, put, read};
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::artifacts::{Sealer, content, files, put, read, read_ok};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
 use cairn_tests::http;
 use cairn_tests::local::Local;
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions, is_well, lone_node};
+use cairn_tests::node_log::Fault;
 use cairn_tests::process::eventually;
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
@@ -94,6 +95,7 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_other_command_takes_an_artifact_for_its_own_type() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
@@ -170,6 +172,7 @@ fn a_file_is_adopted_without_a_copy_or_stays_as_it_was() {
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
@@ -211,6 +214,7 @@ fn a_file_stays_for_keys_snapshots_branches_and_readers_and_no_longer() {
 
 // Promise: artifacts.md#tiers
 #[test]
+#[ignore = "slow"]
 fn files_move_between_the_tiers_by_use() {
     let (scratch, cold) = (Scratch::new(Medium::Memory), Scratch::new(Medium::File));
     let options =
@@ -221,15 +225,13 @@ fn files_move_between_the_tiers_by_use() {
         put(&mut conn, key, &content(key.parse().expect("a number"))).expect("sealed")
     });
     let tiers = |node: &Node| {
-        keys.map(|key| insist(node.address(), &["CAIRN.STAT", key]).items()[7].text())
+        keys.map(|key| call_ok(node.address(), &["CAIRN.STAT", key]).items()[7].text())
     };
     assert_eq!(tiers(&node), ["cold", "hot", "hot"]);
     let metrics = http::get(node.console(), "/metrics", &[]).expect("answered").body;
     assert!(metrics.contains("cairn_artifacts_bytes{tier=\"cold\"} 2500008"), "{metrics}");
     for key in ["14", "7", "7"] {
-        assert!(
-            insist_on_reading(node.address(), key) == Some(content(key.parse().expect("a number")))
-        );
+        assert!(read_ok(node.address(), key) == Some(content(key.parse().expect("a number"))));
     }
     assert!(eventually(PATIENCE, || tiers(&node) == ["hot", "hot", "cold"]), "{:?}", tiers(&node));
     let options = node.kill9();
@@ -256,7 +258,7 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
     let mut cluster = Cluster::of(vec![first, plan.options(1), plan.options(2)]).started();
     let connect =
         |cluster: &Cluster, at| open(cluster.node(at).address(), PATIENCE).expect("it listens");
-    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
     put(&mut connect(&cluster, 0), "old", &content(1)).expect("room");
     let ballast = File::create(small.at().join("ballast")).expect("a file");
     let free = rustix::fs::statvfs(small.at())
@@ -269,20 +271,21 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
             .is_err_and(|why| why.to_string().starts_with("OOM"))
     );
     put(&mut connect(&cluster, 1), "new", &content(7)).expect("the other two are a majority");
-    assert!(insist_on_reading(cluster.node(0).address(), "new") == Some(content(7)));
+    assert!(read_ok(cluster.node(0).address(), "new") == Some(content(7)));
     assert!(eventually(PATIENCE, || cluster.node(0).info("artifacts_missing") == "1"));
     cluster.kill9(2);
-    insist(cluster.node(1).address(), &["SET", "a", "2"]);
+    call_ok(cluster.node(1).address(), &["SET", "a", "2"]);
     let refusal =
         put(&mut connect(&cluster, 1), "old", &content(14)).expect_err("no majority").to_string();
     assert!(refusal.starts_with("NOREPLICAS 1 of 3") && refusal.contains("no room"), "{refusal}");
-    assert!(insist_on_reading(cluster.node(1).address(), "old") == Some(content(1)));
+    assert!(read_ok(cluster.node(1).address(), "old") == Some(content(1)));
     ballast.set_len(0).expect("room again");
     comes_to_have(cluster.node(0), 2);
 }
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
     for (seed, count) in seeds(1).into_iter().flat_map(|seed| [(seed, 1), (seed, 3)]) {
         let (scratch, mut rng, sealer) =
@@ -294,16 +297,19 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
         for _ in 0..if count == 1 { 30 } else { 6 } {
             let [asked, killed] = [0; 2].map(|_| rng.below(count) as usize);
             let (address, before) = (cluster.node(asked).address(), sealer.acknowledged());
-            insist(address, &["SET", "a", "1"]);
+            call_ok(address, &["SET", "a", "1"]);
             let is_down = std::sync::atomic::AtomicBool::new(false);
             std::thread::scope(|scope| {
                 let sealing = scope.spawn(|| {
                     sealer.run(address, || !is_down.load(std::sync::atomic::Ordering::SeqCst))
                 });
-                eventually(PATIENCE, || sealer.acknowledged() > before || sealing.is_finished());
+                let has_begun = eventually(PATIENCE, || {
+                    sealer.acknowledged() > before || sealing.is_finished()
+                });
                 std::thread::sleep(Duration::from_micros(rng.below(20_000)));
                 cluster.kill9(killed);
                 is_down.store(true, std::sync::atomic::Ordering::SeqCst);
+                assert!(has_begun, "no artifact was sealed");
             });
             let (code, said) = check(cluster.options(killed).dir());
             assert!(matches!(code, Some(0 | 1)), "{said}");
@@ -324,13 +330,16 @@ fn kills_at_any_moment_leave_no_key_without_bytes_and_no_file_without_a_key() {
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
-    let mut cluster = Cluster::of((0..3).map(|at| plan.options(at).damaged()).collect()).started();
-    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    let mut cluster =
+        Cluster::of((0..3).map(|at| plan.options(at).expecting(Fault::Corruption)).collect())
+            .started();
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
     cluster.kill9(2);
-    insist(cluster.node(0).address(), &["SET", "a", "1"]);
+    call_ok(cluster.node(0).address(), &["SET", "a", "1"]);
     put(&mut cluster.node(0).connect(), "k", &content(7)).expect("sealed");
     assert!(fs::read(&files(cluster.node(1).dir())[0]).expect("it is there") == content(7));
     cluster.stop(0);
@@ -352,13 +361,14 @@ fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
 
 // Promise: artifacts.md#what-you-can-rely-on
 #[test]
+#[ignore = "slow"]
 fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
     let [scratch, kept, restored] = [0; 3].map(|_| Scratch::new(Medium::Memory));
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("replicas", "1");
     let cluster = cluster.started();
     let (address, numbers) = (cluster.node(0).address(), 1..=12);
-    insist(address, &["SET", "a", "1"]);
+    call_ok(address, &["SET", "a", "1"]);
     let seal = |number: u64| {
         let sealed = || {
             put(
@@ -371,7 +381,7 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
     };
     (1..=4).for_each(seal);
     let whole = back_up(address, kept.path());
-    insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
     (5..=8).for_each(seal);
     await_spread(address, 4, PATIENCE);
     (9..=12).for_each(seal);
@@ -382,10 +392,7 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
         held()
     );
     for (number, at) in numbers.clone().flat_map(|number| (0..3).map(move |at| (number, at))) {
-        assert!(
-            insist_on_reading(cluster.node(at).address(), &number.to_string())
-                == Some(content(number))
-        );
+        assert!(read_ok(cluster.node(at).address(), &number.to_string()) == Some(content(number)));
     }
     let spread = back_up(address, kept.path());
     for number in numbers {
@@ -397,9 +404,8 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
         assert!(said.contains(" artifacts as of"), "{said}");
         assert_eq!(check(&dir).0, Some(0));
         let node = NodeOptions::new(&dir).start();
-        (1..=count).for_each(|n| {
-            assert!(insist_on_reading(node.address(), &n.to_string()) == Some(content(n)))
-        });
+        (1..=count)
+            .for_each(|n| assert!(read_ok(node.address(), &n.to_string()) == Some(content(n))));
         comes_to_have(&node, count as usize);
         fs::remove_file(&files(node.stop().0.dir())[0]).expect("removed");
         assert!(check(&dir).1.contains("is missing"));

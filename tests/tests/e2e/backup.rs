@@ -61,6 +61,7 @@ pub(crate) fn ok(conn: &mut Conn, args: &[&str]) -> String {
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_taken_under_load_is_one_moment_of_every_key() {
     let (here, there, files) =
         (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
@@ -120,6 +121,7 @@ fn a_backup_taken_under_load_is_one_moment_of_every_key() {
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn what_is_damaged_cut_or_too_large_becomes_no_node() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("here")).start();
@@ -163,6 +165,7 @@ pub(crate) fn assert_no_node(bytes: &[u8], said: &str, dir: &Path) {
 /// As a machine that fails in the middle leaves it.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("here")).start();
@@ -194,6 +197,7 @@ fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
 /// Whoever takes a backup and does not go on holds what others overwrite: not for ever, and not in the
 /// way of a full cache.
 #[test]
+#[ignore = "slow"]
 fn a_backup_that_is_not_taken_gives_way_to_writers() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path())

@@ -123,6 +123,7 @@ fn before_the_login_only_little_may_be_claimed() {
 /// none of it sent: claims cost nothing.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
+#[ignore = "slow"]
 fn claims_cost_no_memory() {
     let (_scratch, node) = node();
     let before = node.anonymous_bytes();
@@ -146,6 +147,7 @@ fn claims_cost_no_memory() {
 
 /// A million arguments that do come are one request like any other.
 #[test]
+#[ignore = "slow"]
 fn a_million_arguments_are_answered() {
     let (_scratch, node) = node();
     let mut request = Vec::from(b"*1048576\r\n$6\r\nEXISTS\r\n".as_slice());
@@ -233,6 +235,7 @@ fn rubbish(rng: &mut Rng) -> Vec<u8> {
 
 /// Asks for gigabytes and reads none of it: the node holds a bounded part and closes in the end.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_never_reads_is_bounded_and_then_closed() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("output-stall-timeout", "1").start();
@@ -266,6 +269,7 @@ fn clients(node: &Node) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_of_idle_connections_cost_little() {
     let (_scratch, node) = node();
     // Each takes a file on both sides; each side has its own limit.
@@ -299,6 +303,7 @@ fn more_clients_than_allowed_are_told_so() {
 
 /// When the pool is full, writes answer OOM, reads and deletes work, and deletes make room.
 #[test]
+#[ignore = "slow"]
 fn a_full_pool_refuses_writes_and_takes_deletes() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();

@@ -210,6 +210,7 @@ const SCRIPTS: &[&str] = &[
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn who_waits_is_served_as_by_redis() {
     let oracle = Peer::oracle();
     let (_scratch, node) = lone_node();
@@ -260,6 +261,7 @@ fn flat(reply: &Reply) -> String {
 
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
+#[ignore = "slow"]
 fn the_first_key_in_the_clients_order_serves() {
     let (_scratch, node) = lone_node();
     let words = |command: &'static str| command.split(' ').collect::<Vec<_>>();
@@ -333,6 +335,7 @@ fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn any_order_of_clients_ends_as_in_redis() {
     let oracle = Peer::oracle();
     let (_scratch, node) = lone_node();
@@ -395,6 +398,7 @@ fn a_wait_ends_by_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_sent_behind_a_blocked_command_has_its_turn() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
@@ -466,6 +470,7 @@ fn a_stop_closes_who_waits_and_takes_nothing_for_it() {
 /// Workers that wait, and die in the middle of it, and the node too: each job is done once.
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
+#[ignore = "slow"]
 fn no_element_is_lost_or_given_to_two() {
     const JOBS: u64 = 3000;
     for medium in Medium::ALL {
@@ -504,6 +509,7 @@ fn no_element_is_lost_or_given_to_two() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_thousand_who_wait_cost_next_to_nothing() {
     let (_scratch, node) = lone_node();
     let before = node.anonymous_bytes();
@@ -531,6 +537,7 @@ fn a_thousand_who_wait_cost_next_to_nothing() {
 
 /// Redis 7.2 says so; Debian's redis-server is older, and has other words for it.
 #[test]
+#[ignore = "slow"]
 fn who_reads_for_a_group_is_told_when_it_is_gone() {
     let (_scratch, node) = lone_node();
     let mut other = node.connect();
@@ -559,6 +566,7 @@ fn who_reads_for_a_group_is_told_when_it_is_gone() {
 
 /// Time alone brings something to who claims; and so does a consumer that gives an entry back.
 #[test]
+#[ignore = "slow"]
 fn who_claims_is_given_what_others_have_left() {
     let (_scratch, node) = lone_node();
     let (mut other, mut reader) = (node.connect(), node.connect());

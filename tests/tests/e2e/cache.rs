@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cairn_tests::bench::pour;
-use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok};
 use cairn_tests::full_cache::FullCache;
 use cairn_tests::hot_keys::HotKeys;
 use cairn_tests::node::{Node, NodeOptions};
@@ -36,13 +36,14 @@ fn warm_up(address: SocketAddr) {
 /// Has keys evicted before any hot one is read again.
 fn assert_warm(address: SocketAddr) {
     (4..6).for_each(|round| LOAD.write(address, round));
-    let keys = insist(address, &["DBSIZE"]).int().expect("a number");
+    let keys = call_ok(address, &["DBSIZE"]).int().expect("a number");
     assert!(keys < 120_000, "{keys} keys are left of 140,000");
     assert_eq!(LOAD.read(address), 0, "hot keys were evicted");
 }
 
 // Promise: cache.md#what-a-cache-keeps
 #[test]
+#[ignore = "slow"]
 fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
     let (_scratch, node) = start(Medium::Memory, "96mb", "allkeys-lru");
     let load = HotKeys { hot: 120_000, new: 120_000 };
@@ -55,6 +56,7 @@ fn a_cache_of_many_keys_misses_none_of_the_hot_ones() {
 
 // Promise: cache.md#after-a-restart-or-a-failover
 #[test]
+#[ignore = "slow"]
 fn a_cache_is_warm_after_a_kill() {
     for medium in [Medium::Memory, Medium::File] {
         let (scratch, node) = start(medium, "16mb", "allkeys-lru");
@@ -64,7 +66,7 @@ fn a_cache_is_warm_after_a_kill() {
             // The first copy from now on may have begun before the last read.
             for _ in 0..2 {
                 let before = kept().map(|it| it.modified().expect("a time"));
-                insist(node.address(), &["TOUCH", "hot:000000000000"]);
+                call_ok(node.address(), &["TOUCH", "hot:000000000000"]);
                 assert!(eventually(PATIENCE, || kept().map(|it| it.modified().expect("a time"))
                     != before));
             }
@@ -76,6 +78,7 @@ fn a_cache_is_warm_after_a_kill() {
 
 // Promise: cache.md#after-a-restart-or-a-failover
 #[test]
+#[ignore = "slow"]
 fn a_cache_is_warm_at_a_new_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -91,13 +94,13 @@ fn a_cache_is_warm_at_a_new_leader() {
         let mut conn = Conn::open(follower).expect("it listens");
         check(&mut conn, &[("READONLY", "OK")]);
         assert!(eventually(PATIENCE, || {
-            insist(addresses[leader], &["TOUCH", late]);
+            call_ok(addresses[leader], &["TOUCH", late]);
             conn.call(&["OBJECT", "IDLETIME", late]).expect("a reply").int() == Some(0)
         }));
     }
     cluster.kill9(leader);
     let other = addresses[(leader + 1) % 3];
-    insist(other, &["DEL", late]);
+    call_ok(other, &["DEL", late]);
     assert_warm(other);
     cluster.up(leader);
     cluster.assert_equal();
@@ -116,6 +119,7 @@ fn documents(numbers: std::ops::Range<u64>, words: usize) -> Vec<Vec<Vec<u8>>> {
 /// The bound of their index is several times the limit.
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
+#[ignore = "slow"]
 fn no_estimate_refuses_a_transaction_or_evicts_for_it() {
     for policy in ["noeviction", "allkeys-lru"] {
         let (_scratch, node) = start(Medium::Memory, "16mb", policy);
@@ -138,6 +142,7 @@ fn no_estimate_refuses_a_transaction_or_evicts_for_it() {
 
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
+#[ignore = "slow"]
 fn no_estimate_refuses_a_script() {
     let (_scratch, node) = start(Medium::Memory, "32mb", "noeviction");
     let script = "for n = 1, 50000 do redis.call('SADD', 's', 'member' .. n) end return redis.call('SCARD', 's')";
@@ -147,6 +152,7 @@ fn no_estimate_refuses_a_script() {
 /// An index adds to what its document takes, and the next write of the entry begins above the limit.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     check(&mut node.connect(), &[("FT.CREATE i PREFIX 1 d: SCHEMA t TEXT", "OK")]);
@@ -159,6 +165,7 @@ fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
 
 /// Each document's bound had all of the index copied, and a body holds hundreds of documents.
 #[test]
+#[ignore = "slow"]
 fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
     let (_scratch, node) = start(Medium::Memory, "96mb", "noeviction");
     let mut conn = node.connect();
@@ -172,7 +179,7 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
         assert!(replies.iter().all(|reply| reply.int() == Some(1)));
     }
     check(&mut conn, &[("CAIRN.DB SET MAXMEMORY 64kb", "OK")]);
-    assert!(!insist(node.address(), &["CAIRN.CLUSTER", "SHARDS", "2"]).is_error());
+    assert!(!call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "2"]).is_error());
     await_spread(node.address(), 2, PATIENCE);
     for db in ["0", "42"] {
         check(&mut conn, &[(&format!("SELECT {db}"), "OK"), ("DBSIZE", "1000")]);
@@ -181,17 +188,18 @@ fn indexed_documents_move_to_a_shard_that_has_room_for_them() {
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_takes_all_types_through_snapshots_and_kills() {
-    // Five rounds have two sizes, a kill and a snapshot. The benchmark `cache` goes on for an hour.
-    for (is_cluster, rounds) in [(false, 9), (true, 5)] {
+    for is_cluster in [false, true] {
         let mut cache = FullCache::start(is_cluster, 64 << 20, seeds(1)[0]);
-        (0..rounds).for_each(|_| cache.round());
+        (0..9).for_each(|_| cache.round());
         cache.end();
     }
 }
 
 /// Each slice of existing keys copies parts of the index, and has keys evicted for them.
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_takes_writes_while_a_new_index_is_filled() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     let mut rng = Rng::new(seeds(1)[0]);
@@ -213,6 +221,7 @@ fn a_full_cache_takes_writes_while_a_new_index_is_filled() {
 /// Evicted keys leave gaps that are too small for the new ones.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_stays_full_while_sizes_drift() {
     let (_scratch, node) = start(Medium::Memory, "32mb", "allkeys-lru");
     for size in [100, 2000, 300] {
@@ -223,7 +232,7 @@ fn a_full_cache_stays_full_while_sizes_drift() {
         };
         pour(node.address(), (0..(40 << 20) / (size + 60)).map(set))
             .expect("a cache takes every write");
-        let keys = insist(node.address(), &["DBSIZE"]).int().expect("a number") as usize;
+        let keys = call_ok(node.address(), &["DBSIZE"]).int().expect("a number") as usize;
         let most_bytes = if size == 100 { 170 } else { size + size / 4 + 70 };
         assert!((32 << 20) / keys <= most_bytes, "{keys} keys with values of {size} bytes");
     }
@@ -231,6 +240,7 @@ fn a_full_cache_stays_full_while_sizes_drift() {
 
 // Promise: cache.md#lmcache
 #[test]
+#[ignore = "slow"]
 fn chunks_of_several_writers_never_find_a_cache_full() {
     let (_scratch, node) = start(Medium::Memory, "128mb", "allkeys-lrfu");
     std::thread::scope(|threads| {
@@ -248,6 +258,7 @@ fn chunks_of_several_writers_never_find_a_cache_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_keys_that_expire_together_do_not_count_and_are_reclaimed() {
     let (_scratch, node) = start(Medium::Memory, "32mb", "noeviction");
     let script = "for n = 1, 20000 do redis.call('SET', n, 'v', 'PX', 1) end redis.call('SET', 'stays', 'v', 'EX', 1000)";
@@ -270,6 +281,7 @@ fn fill(node: &Node, prefix: &str, count: usize, len: usize, more: &[&str]) {
 
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
+#[ignore = "slow"]
 fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "allkeys-lru");
     fill(&node, "old", 120_000, 100, &[]);
@@ -287,6 +299,7 @@ fn a_large_write_is_measured_in_few_trials_and_costs_no_key_if_it_is_refused() {
 
 // Promise: cache.md#what-a-cache-keeps
 #[test]
+#[ignore = "slow"]
 fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
     let (_scratch, node) = start(Medium::Memory, "16mb", "volatile-lru");
     let mut conn = node.connect();
@@ -306,6 +319,7 @@ fn cold_keys_are_found_in_one_slot_and_in_one_database_of_thousands() {
 
 // Promise: consistency.md#what-a-limit-admits
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_does_not_carry_a_transaction_past_its_limit() {
     let (_scratch, node) = start(Medium::Memory, "32mb", "allkeys-lru");
     let mut conn = node.connect();

@@ -40,6 +40,7 @@ fn is_packed(node: &Node, when: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overwriting_in_shifting_sizes_and_dropping_snapshots_leaves_no_holes() {
     for seed in seeds(1) {
         println!("seed {seed}");

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use cairn_needs::needs;
 use cairn_tests::artifacts;
 use cairn_tests::browser::Browser;
-use cairn_tests::cluster::insist;
+use cairn_tests::cluster::call_ok;
 use cairn_tests::http::{Answer, ask, get};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::Reply;
@@ -28,7 +28,7 @@ fn start(lines: &[&str]) -> (Scratch, Node) {
 }
 
 fn run(node: &Node, line: &str) -> Reply {
-    insist(node.address(), &Vec::from_iter(line.split(' ')))
+    call_ok(node.address(), &Vec::from_iter(line.split(' ')))
 }
 
 fn post(at: SocketAddr, headers: &[&str], body: &str) -> Answer {
@@ -82,6 +82,7 @@ fn commands_come_only_from_the_own_page_and_within_bounds() {
 
 // Promise: console.md#permissions
 #[test]
+#[ignore = "slow"]
 fn users_read_and_change_only_what_they_may() {
     let (_scratch, node) = start(&[
         "MSET secret 1 public 2",
@@ -146,6 +147,7 @@ fn submit(browser: &mut Browser, selector: &str, value: &str) {
 // Promise: console.md#a-database
 #[needs(chromium)]
 #[test]
+#[ignore = "slow"]
 fn a_browser_shows_values_indexes_and_models() {
     let entry = r#"{"id":"a","files":["w"],"is_whole":true}"#;
     let catalog =
@@ -204,6 +206,7 @@ fn a_browser_shows_values_indexes_and_models() {
 // Promise: console.md#a-database
 #[needs(chromium)]
 #[test]
+#[ignore = "slow"]
 fn a_browser_branches_compares_merges_and_rolls_back_after_questions() {
     let (scratch, node) = start(&["CAIRN.IN ada HSET cart tea one", "CAIRN.IN bob SET k v"]);
     let tea = || run(&node, "CAIRN.IN ada HGET cart tea").text();
@@ -277,6 +280,7 @@ fn a_browser_branches_compares_merges_and_rolls_back_after_questions() {
 // Promise: console.md#tenants
 #[needs(chromium)]
 #[test]
+#[ignore = "slow"]
 fn a_browser_shows_the_accounts_of_tenants() {
     let (scratch, node) = start(&[]);
     let token = run(&node, "CAIRN.TENANT CREATE acme MAXMEMORY 3mb TIMELIMIT 0").items()[3].text();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_tests::cluster::await_spread;
 use cairn_tests::node::{Node, NodeOptions, is_well};
+use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{http, pools, process};
@@ -44,11 +45,13 @@ fn text(conn: &mut Conn, request: &[&str]) -> String {
 
 // Promise: failures.md#while-a-node-runs
 #[test]
+#[ignore = "slow"]
 fn a_damaged_value_is_an_error_and_the_rest_is_served() {
     // A pool that is never found whole is checked read by read; one that is scrubbed says so.
     for rate in ["0", "1000"] {
         let scratch = Scratch::new(Medium::Memory);
-        let options = NodeOptions::new(scratch.path()).set("scrub-rate", rate).damaged();
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", rate).expecting(Fault::Corruption);
         let node = options.start();
         load(&node);
         let (options, _) = node.stop();
@@ -83,9 +86,10 @@ fn a_damaged_value_is_an_error_and_the_rest_is_served() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
     let scratch = Scratch::new(Medium::Memory);
-    let node = NodeOptions::new(scratch.path()).damaged().start();
+    let node = NodeOptions::new(scratch.path()).expecting(Fault::Corruption).start();
     load(&node);
     let (options, _) = node.stop();
     damage(scratch.path(), "content-of-777-");
@@ -109,11 +113,12 @@ fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_figures_of_a_node_are_those_of_all_its_shards() {
     const PATIENCE: Duration = Duration::from_secs(60);
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("shards", "2").set("scrub-rate", "10000");
-    let node = options.set("http-port", "0").damaged().start();
+    let node = options.set("http-port", "0").expecting(Fault::Corruption).start();
     await_spread(node.address(), 2, PATIENCE);
     let mut conn = node.connect();
     // The key lies in the first half of the slots, so a sound pool is scrubbed after its own.
@@ -144,6 +149,7 @@ fn the_figures_of_a_node_are_those_of_all_its_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pool_is_found_whole_and_then_trusted() {
     let scratch = Scratch::new(Medium::File);
     let node = NodeOptions::new(scratch.path()).set("scrub-rate", "1000").start();
@@ -167,11 +173,13 @@ fn long_text() -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
     for clear in [&["FLUSHALL"][..], &["DEL", "long", "hash", "list"], &["UNLINK", "long", "hash"]]
     {
         let scratch = Scratch::new(Medium::Memory);
-        let options = NodeOptions::new(scratch.path()).set("scrub-rate", "0").damaged();
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", "0").expecting(Fault::Corruption);
         let node = options.start();
         load(&node);
         let mut conn = node.connect();
@@ -214,11 +222,13 @@ fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
     // The earliest, one in the middle, and the last.
     for lost in [0, 500, 999] {
         let scratch = Scratch::new(Medium::Memory);
-        let options = NodeOptions::new(scratch.path()).set("scrub-rate", "0").damaged();
+        let options =
+            NodeOptions::new(scratch.path()).set("scrub-rate", "0").expecting(Fault::Corruption);
         let node = options.start();
         let mut conn = node.connect();
         assert_eq!(text(&mut conn, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]), "OK");
@@ -251,7 +261,7 @@ fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
 #[test]
 fn snapshots_that_cannot_be_read_leave_the_data_readable() {
     let scratch = Scratch::new(Medium::Memory);
-    let options = NodeOptions::new(scratch.path()).damaged();
+    let options = NodeOptions::new(scratch.path()).expecting(Fault::Corruption);
     let node = options.start();
     load(&node);
     let mut conn = node.connect();

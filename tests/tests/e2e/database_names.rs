@@ -1,7 +1,7 @@
 //! Names of databases and branches, wherever a number may stand.
 
 use cairn_client::{Client, Error};
-use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::Conn;
@@ -29,6 +29,7 @@ fn listed(conn: &mut Conn, prefix: &str, count: &str) -> Vec<String> {
 
 // Promise: databases.md#names
 #[test]
+#[ignore = "slow"]
 fn a_name_stands_wherever_a_number_does() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
@@ -140,6 +141,7 @@ fn rules_name_databases_and_keep_their_users_out_of_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_outlive_a_rollback_a_kill_a_backup_and_an_export() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = |name: &str| scratch.path().join(name);
@@ -166,6 +168,7 @@ fn names_outlive_a_rollback_a_kill_a_backup_and_an_export() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_node_refuses_new_names_or_evicts_for_them() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "16mb").start();
@@ -193,6 +196,7 @@ fn a_full_node_refuses_new_names_or_evicts_for_them() {
 
 // Promise: databases.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -205,7 +209,7 @@ fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
     let mut names = Vec::new();
     std::thread::scope(|scope| {
         let spreading = scope.spawn(|| {
-            insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
+            call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
             await_spread(address, 4, PATIENCE);
         });
         while !spreading.is_finished() {
@@ -225,7 +229,7 @@ fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
     cluster.kill9(0);
     cluster.up(0);
     for name in &names {
-        assert_eq!(insist(address, &["CAIRN.IN", name, "GET", "n"]).text(), "3", "{name}");
+        assert_eq!(call_ok(address, &["CAIRN.IN", name, "GET", "n"]).text(), "3", "{name}");
     }
     names.sort();
     assert_eq!(listed(&mut conns[2], "user:", "50"), names);

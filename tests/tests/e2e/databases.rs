@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::commands::databases::{DatabaseRules, Other};
 use cairn_client::{Client, Options};
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
@@ -193,6 +193,7 @@ fn users_are_bound_to_databases_as_in_valkey() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn users_that_are_too_many_for_memory_are_followed_all_the_same() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
@@ -212,6 +213,7 @@ fn users_that_are_too_many_for_memory_are_followed_all_the_same() {
 
 // Promise: databases.md#a-limit
 #[test]
+#[ignore = "slow"]
 fn a_database_that_evicts_stays_near_its_limit_under_a_flood() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
@@ -231,6 +233,7 @@ fn a_database_that_evicts_stays_near_its_limit_under_a_flood() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_outlives_a_kill_a_backup_and_a_rollback_of_everything() {
     let [here, there, files] = [(); 3].map(|()| Scratch::new(Medium::Memory));
     let node = start(&here);
@@ -260,11 +263,12 @@ fn history_outlives_a_kill_a_backup_and_a_rollback_of_everything() {
 
 // Promise: databases.md#a-deadline
 #[test]
+#[ignore = "slow"]
 fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let follower = cluster.node((cluster.leader() + 1) % 3).address();
-    insist(follower, &["CAIRN.IN", "100", "SET", "k", "v"]);
+    call_ok(follower, &["CAIRN.IN", "100", "SET", "k", "v"]);
     let mut conn = open(follower, PATIENCE).expect("it listens");
     pipeline(&mut conn, ["CAIRN.IN 101 SET brief v PX 50", "CAIRN.IN 102 SET k v", "SELECT 100"]);
     pipeline(
@@ -285,6 +289,7 @@ fn reads_through_a_follower_keep_a_database_alive_on_all_replicas() {
 
 // Promise: databases.md#a-deadline
 #[test]
+#[ignore = "slow"]
 fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
     let reads: [&[&str]; 6] = [
         &["GET k"],
@@ -295,7 +300,7 @@ fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
         &["SELECT 0", "CAIRN.IN DB AT s GET k"],
     ];
     let used_ms = |node: &Node, db: usize| {
-        let info = insist(node.address(), &["CAIRN.IN", &db.to_string(), "CAIRN.DB", "INFO"]);
+        let info = call_ok(node.address(), &["CAIRN.IN", &db.to_string(), "CAIRN.DB", "INFO"]);
         info.items().iter().skip_while(|it| it.text() != "used-ms").nth(1).and_then(Reply::int)
     };
     let (one, three) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
@@ -307,7 +312,7 @@ fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
         for (db, _, _) in all(*nodes) {
             for line in ["SET k v", "CAIRN.DB SNAPSHOT s", "CAIRN.DB SET TTL 30000"] {
                 let line = format!("CAIRN.IN {db} {line}");
-                insist(cluster.node(0).address(), &line.split(' ').collect::<Vec<_>>());
+                call_ok(cluster.node(0).address(), &line.split(' ').collect::<Vec<_>>());
             }
         }
     }
@@ -330,11 +335,12 @@ fn a_read_keeps_its_database_though_the_leader_ends_right_after_it() {
 
 // Promise: databases.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn families_move_between_shards_with_their_history_while_they_are_used() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let address = cluster.node(0).address();
-    insist(address, &["CAIRN.IN", "100", "SET", "k", "1"]);
+    call_ok(address, &["CAIRN.IN", "100", "SET", "k", "1"]);
     let mut conn = open(address, PATIENCE).expect("it listens");
     let (all, mut numbers) = ((100..140).chain([3]), BTreeSet::new());
     let mut branches = Vec::new();
@@ -354,7 +360,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for count in [4, 7] {
-                insist(address, &["CAIRN.CLUSTER", "SHARDS", &count.to_string()]);
+                call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &count.to_string()]);
                 await_spread(address, count, PATIENCE);
             }
             is_over.store(true, Ordering::Relaxed);
@@ -382,7 +388,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
     for (db, branch) in all.zip(&branches) {
         let found = |place: &str| {
             let line = format!("CAIRN.IN {place} FT.SEARCH i @t:{{new}} NOCONTENT");
-            insist(address, &line.split(' ').collect::<Vec<_>>()).items()[0].int()
+            call_ok(address, &line.split(' ').collect::<Vec<_>>()).items()[0].int()
         };
         let places = [format!("{db} AT first"), branch.clone(), db.to_string()];
         assert_eq!(places.map(|place| found(&place)), [Some(0), Some(1), Some(2)], "{db}");
@@ -416,7 +422,7 @@ fn families_move_between_shards_with_their_history_while_they_are_used() {
 fn a_client_of_redis_cluster_finds_all_slots_at_its_home() {
     let scratch = Scratch::new(Medium::Memory);
     let (cluster, port) = with_direct_ports(&scratch);
-    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
     (100..106).for_each(|home| drop(tenant(cluster.node(0), home)));
     await_calm(&cluster, 6);
     ends_well(redis_cluster(port, "home"));

@@ -83,6 +83,10 @@ fn what_is_built_in_is_listed_as_a_module() {
 /// A reply with its sets and flags in an order of their own.
 fn ordered(reply: &Reply) -> String {
     let mut parts: Vec<String> = reply.items().iter().map(ordered).collect();
+    // The notes of a key specification are prose, in each server's own words.
+    if let Some(at) = reply.items().iter().position(|item| item.bytes() == Some(b"notes")) {
+        parts[at + 1].clear();
+    }
     if parts.is_empty() {
         return format!("{reply:?}");
     }
@@ -112,6 +116,7 @@ fn is_newly_for_scripts(name: &str) -> bool {
 /// Arity, flags, keys, categories and hints: proxies and clients go by them.
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn every_command_and_parameter_of_redis_is_known() {
     let redis = tools::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
@@ -156,7 +161,7 @@ fn what_takes_long_is_found_by_its_kind() {
     let mut ask = |line: &str| conn.call(&line.split(' ').collect::<Vec<_>>()).expect("answered");
     assert_eq!(ask("CONFIG SET latency-monitor-threshold 20").text(), "OK");
     ask("SET a 1");
-    assert!(ask("LATENCY LATEST").items().is_empty(), "late: nothing is to take so long");
+    assert!(ask("LATENCY LATEST").items().is_empty(), "nothing is to take so long");
     assert_eq!(ask("DEBUG SLEEP 0.05").text(), "OK");
     let latest = ask("LATENCY LATEST");
     let event = latest.items()[0].items();

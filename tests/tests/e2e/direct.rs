@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, insist, layout};
+use cairn_tests::cluster::{Cluster, call_ok, layout};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::ports;
 use cairn_tests::process::eventually;
@@ -71,7 +71,7 @@ fn clients_of_redis_cluster_count_right_while_data_are_spread_and_a_leader_dies(
     let mut said = String::new();
     let lines = counting.stdout.as_mut().expect("it is piped");
     BufReader::new(lines).read_line(&mut said).expect("it says that it has begun");
-    insist(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.CLUSTER", "SHARDS", "6"]);
     await_calm(&cluster, 6);
     let leader = cluster.leader();
     cluster.kill9(leader);
@@ -84,6 +84,7 @@ fn clients_of_redis_cluster_count_right_while_data_are_spread_and_a_leader_dies(
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_asks_the_wrong_node_is_sent_to_the_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let (cluster, port) = with_direct_ports(&scratch);
@@ -151,7 +152,7 @@ fn events_of_keys_are_told_at_the_direct_port_by_their_leader() {
     let mut listeners: Vec<[Conn; 2]> = nodes
         .map(|at| {
             let ordinary = cluster.node(at.into()).address();
-            insist(ordinary, &["CONFIG", "SET", "notify-keyspace-events", "KA"]);
+            call_ok(ordinary, &["CONFIG", "SET", "notify-keyspace-events", "KA"]);
             [ordinary, ([127, 0, 0, 1], port + at).into()].map(|address| {
                 let mut conn = Conn::open(address).expect("it listens");
                 conn.call(&["PSUBSCRIBE", "__keyspace@0__:key:*"]).expect("answered");
@@ -160,7 +161,7 @@ fn events_of_keys_are_told_at_the_direct_port_by_their_leader() {
         })
         .collect();
     for number in 0..EVENTS {
-        insist(cluster.node(0).address(), &["SET", &format!("key:{number}"), "v"]);
+        call_ok(cluster.node(0).address(), &["SET", &format!("key:{number}"), "v"]);
     }
     let mut told = Vec::new();
     for [ordinary, direct] in &mut listeners {

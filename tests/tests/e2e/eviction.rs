@@ -69,6 +69,7 @@ type Command<'a> = dyn Fn(u64) -> Vec<String> + 'a;
 
 /// As Redis fills its own: whoever gives a node so much memory has it for data.
 #[test]
+#[ignore = "slow"]
 fn nothing_is_refused_before_the_limit_is_filled() {
     let value = |n: u64| "v".repeat((n * 7919 % 2000) as usize);
     let string = |n: u64| vec!["SET".to_owned(), format!("page:{n}"), value(n)];
@@ -95,6 +96,7 @@ fn nothing_is_refused_before_the_limit_is_filled() {
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn every_evicting_policy_stays_writable_for_several_times_the_limit() {
     let policies = [
         "allkeys-lru",
@@ -122,6 +124,7 @@ fn every_evicting_policy_stays_writable_for_several_times_the_limit() {
 /// Tiny keys, of which thousands go at once, and each takes copies of the way to it; several times
 /// what fits, while others are read and deleted.
 #[test]
+#[ignore = "slow"]
 fn tiny_keys_are_evicted_without_a_halt() {
     let (_scratch, node) = node_with(Medium::Memory, "24mb", "allkeys-lru");
     let mut conn = node.connect();
@@ -146,6 +149,7 @@ fn tiny_keys_are_evicted_without_a_halt() {
 
 /// Each on a node of its own: what is of all sizes leaves room between slabs that nothing uses.
 #[test]
+#[ignore = "slow"]
 fn collections_and_transactions_find_room_too() {
     for command in ["HSET", "SADD", "ZADD", "RPUSH", "EXEC"] {
         let (_scratch, node) = node(Medium::Memory, "allkeys-lru");
@@ -178,6 +182,7 @@ fn collections_and_transactions_find_room_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_values_and_copies_find_room_too() {
     let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
     let mut conn = node.connect();
@@ -251,6 +256,7 @@ fn mixed(rng: &mut Rng, typical: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_torn_pool_serves_on() {
     for seed in seeds(1) {
         for (memory, policy) in
@@ -263,6 +269,7 @@ fn a_torn_pool_serves_on() {
 
 /// The pool's file follows a lower limit, and what is left of the data is packed.
 #[test]
+#[ignore = "slow"]
 fn a_lower_limit_gives_memory_back() {
     let number = |node: &Node, field| node.info(field).parse::<u64>().expect("a number");
     let follows = |node: &Node, limit_bytes: u64| {
@@ -331,16 +338,19 @@ fn keeps_hot_keys(policy: &str, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lru_keeps_what_is_used() {
     keeps_hot_keys("allkeys-lru", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn lfu_keeps_what_is_used_often() {
     keeps_hot_keys("allkeys-lfu", &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn volatile_lru_keeps_what_is_used() {
     keeps_hot_keys("volatile-lru", &["EX", "1000"]);
 }
@@ -348,6 +358,7 @@ fn volatile_lru_keeps_what_is_used() {
 /// What snapshots keep takes room from a cache. Keys go for that too, and no write is refused.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_cache_with_snapshots_takes_every_write() {
     for policy in ["allkeys-lru", "volatile-ttl"] {
         let (_scratch, node) = node_with(Medium::Memory, "64mb", policy);
@@ -379,6 +390,7 @@ fn a_cache_with_snapshots_takes_every_write() {
 /// No eviction gives room at first, so the pool grows. Else each new key would push out the last ones.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
     let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
     let mut conn = node.connect();
@@ -395,6 +407,7 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
 
 /// Long values are freed in the background, and no further key must go for their room meanwhile.
 #[test]
+#[ignore = "slow"]
 fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
     let value = "x".repeat(30_000);
     let forty = "for i = 1, 40 do redis.call('SET', KEYS[1] .. ':' .. i, ARGV[1]) end return 'OK'";
@@ -415,6 +428,7 @@ fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
 /// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn who_is_refused_for_snapshots_is_told() {
     let (_scratch, node) = node_with(Medium::Memory, "32mb", "noeviction");
     let mut conn = node.connect();
@@ -443,6 +457,7 @@ fn who_is_refused_for_snapshots_is_told() {
 /// Where blocks of all sizes lie, what is free behind a snapshot is torn.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_small_cache_says_that_snapshots_hold_its_room() {
     let (_scratch, node) = node_with(Medium::Memory, "32mb", "allkeys-lru");
     let mut conn = node.connect();
@@ -467,6 +482,7 @@ fn a_small_cache_says_that_snapshots_hold_its_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn volatile_policies_spare_keys_without_a_deadline() {
     for policy in ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"] {
         let (_scratch, node) = node(Medium::Memory, policy);
@@ -484,6 +500,7 @@ fn volatile_policies_spare_keys_without_a_deadline() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn volatile_ttl_takes_the_nearest_deadlines() {
     let (_scratch, node) = node(Medium::Memory, "volatile-ttl");
     let mut conn = node.connect();
@@ -504,6 +521,7 @@ fn volatile_ttl_takes_the_nearest_deadlines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn noeviction_refuses_writes_and_nothing_else() {
     let (_scratch, node) = node(Medium::Memory, "noeviction");
     let mut conn = node.connect();
@@ -557,6 +575,7 @@ fn noeviction_refuses_writes_and_nothing_else() {
 /// One command or many, with deadlines or without: what frees is never refused for lack of room.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_full_node_takes_deletes() {
     for more in [&[][..], &["EX", "1000"]] {
         let (_scratch, node) = node_with(Medium::Memory, "32mb", "noeviction");
@@ -596,6 +615,7 @@ fn a_full_node_takes_deletes() {
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn the_limit_changes_while_running_and_outlives_a_kill() {
     let (_scratch, node) = node(Medium::Memory, "noeviction");
     let mut conn = node.connect();
@@ -669,6 +689,7 @@ fn a_transaction_on_a_full_node_does_all_or_nothing() {
 
 /// They need tens of thousands of keys to go, and the pool to be evacuated.
 #[test]
+#[ignore = "slow"]
 fn large_values_find_room_among_tiny_keys_soon() {
     let (_scratch, node) = node_with(Medium::Memory, "64mb", "allkeys-lru");
     let mut conn = node.connect();
@@ -688,6 +709,7 @@ fn large_values_find_room_among_tiny_keys_soon() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_keys_at_once_ask_for_no_more_room_than_they_take() {
     let pairs = |name: &str, count: usize, value: &str| -> Vec<String> {
         let pairs = (0..count).flat_map(|n| [format!("{name}:{n}"), value.to_owned()]);
@@ -722,6 +744,7 @@ fn many_keys_at_once_ask_for_no_more_room_than_they_take() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lrm_keeps_the_keys_that_are_written_and_not_those_that_are_read() {
     for (policy, ttl) in [("allkeys-lrm", &[][..]), ("volatile-lrm", &["EX", "10000"][..])] {
         let (_scratch, node) = node(Medium::Memory, policy);

@@ -54,6 +54,7 @@ fn answers(conn: &mut Conn, db: &str) -> Vec<String> {
 
 // Promise: databases.md#snapshots
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_is_not_searched_by_fields_that_have_expired() {
     // Few hashes with expired fields are listed, and many are looked up one by one.
     for (documents, expiring) in [(1200, 8), (64, 60)] {

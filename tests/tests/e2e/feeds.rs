@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, insist, layout, open};
+use cairn_tests::cluster::{Cluster, call_ok, layout, open};
 use cairn_tests::process::{eventually, pause, signal};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
@@ -141,7 +141,7 @@ fn keep_and_compare(
         assert!(is_disturbed, "round {round}: {:#}", layout(cluster.addresses()[0]));
         let up = cluster.addresses()[0];
         let keys = (0..KEYS).map(|number| format!("key:{number}"));
-        let truth = keys.map(|key| (key.clone(), insist(up, &["GET", &key]).text())).collect();
+        let truth = keys.map(|key| (key.clone(), call_ok(up, &["GET", &key]).text())).collect();
         for (number, cache) in caches.iter_mut().enumerate() {
             let mut stale = Vec::new();
             let is_fresh = eventually(STALE, || {
@@ -166,7 +166,7 @@ fn move_one(cluster: &Cluster, number: usize) {
     let to = nodes.find(|node| !has.contains(node)).expect("another");
     let [from, to] =
         [has.last().expect("one"), to].map(|node| node.as_str().expect("its number").to_owned());
-    insist(address, &["CAIRN.CLUSTER", "MOVE", &id, &from, &to]);
+    call_ok(address, &["CAIRN.CLUSTER", "MOVE", &id, &from, &to]);
     let is_on_its_way = || layout(address)["shards"][at]["nodes"] != shard["nodes"];
     assert!(eventually(PATIENCE, is_on_its_way), "{:#}", layout(address));
 }
@@ -184,6 +184,7 @@ fn is_calm(cluster: &Cluster) -> bool {
 /// Through nodes that have no replica of some shards.
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn no_client_keeps_what_has_changed_in_shards_that_move_and_restart() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
@@ -203,6 +204,7 @@ fn no_client_keeps_what_has_changed_in_shards_that_move_and_restart() {
 
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn no_client_keeps_what_has_changed_under_another_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), SHARDS, 4, "3");
@@ -237,11 +239,12 @@ fn events(conn: &mut Conn, last: &str) -> Vec<String> {
 
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), SHARDS, 4, "3");
     let subscribe = |address: &SocketAddr| {
-        insist(*address, &["CONFIG", "SET", "notify-keyspace-events", "E$"]);
+        call_ok(*address, &["CONFIG", "SET", "notify-keyspace-events", "E$"]);
         let mut conn = Conn::open_with(*address, 3).expect("it listens");
         conn.call(&["SUBSCRIBE", "__keyevent@0__:set"]).expect("answered");
         conn
@@ -277,7 +280,7 @@ fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
         let mut told = BTreeMap::<u64, Vec<String>>::new();
         for tag in 0..16 {
             let last = format!("{{{tag}}}:last-{at}");
-            insist(addresses[0], &["SET", &last, "value"]);
+            call_ok(addresses[0], &["SET", &last, "value"]);
             for key in events(subscriber, &last) {
                 let tag = key[1..].split('}').next().expect("a tag").parse().expect("a number");
                 told.entry(tag).or_default().push(key);
@@ -306,13 +309,13 @@ fn every_node_hears_what_scripts_publish_in_any_shard() {
     let mut subscribers: Vec<Conn> = cluster.addresses().into_iter().map(subscribe).collect();
     // Nodes tell each other how many there are, which takes a moment.
     let knows_all = |address: &SocketAddr| {
-        insist(*address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int() == Some(3)
+        call_ok(*address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int() == Some(3)
     };
     assert!(eventually(STALE, || cluster.addresses().iter().all(knows_all)));
     let tags: Vec<String> = (0..16).map(|tag| format!("{{{tag}}}")).collect();
     for tag in &tags {
         let script = "return redis.call('PUBLISH', 'news', KEYS[1])";
-        let reply = insist(cluster.node(0).address(), &["EVAL", script, "1", tag]);
+        let reply = call_ok(cluster.node(0).address(), &["EVAL", script, "1", tag]);
         assert_eq!(reply.int(), Some(3));
     }
     for subscriber in &mut subscribers {
@@ -330,6 +333,7 @@ fn is_of(told: &Reply, key: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_are_spared_their_own_changes_and_told_of_beginnings_at_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
@@ -363,6 +367,7 @@ fn clients_are_spared_their_own_changes_and_told_of_beginnings_at_any_node() {
 
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn who_may_have_missed_a_change_forgets_all() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use cairn_needs::needs;
 use cairn_tests::browser::Browser;
-use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok};
 use cairn_tests::http::{ask, get};
 use cairn_tests::node::NodeOptions;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -23,6 +23,7 @@ fn status(at: SocketAddr, path: &str, headers: &[&str]) -> u16 {
 
 // Promise: monitoring.md#access
 #[test]
+#[ignore = "slow"]
 fn the_port_answers_this_machine_and_no_page_of_another_site() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
@@ -59,16 +60,16 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
     let (at, address) = (node.console(), node.address());
-    let token = insist(address, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
+    let token = call_ok(address, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
     let mut tenant = node.connect();
     assert_eq!(tenant.call(&["AUTH", "acme", &token]).expect("an answer").text(), "OK");
     assert_eq!(tenant.call(&["SET", "k", "v"]).expect("an answer").text(), "OK");
-    insist(address, &["CAIRN.IN", "7", "SET", "k", "v"]);
-    insist(
+    call_ok(address, &["CAIRN.IN", "7", "SET", "k", "v"]);
+    call_ok(
         address,
         &["ACL", "SETUSER", "some", "on", ">pw", "~*", "+@all", "-@admin", "home=4711"],
     );
-    insist(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "+info"]);
+    call_ok(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "+info"]);
     let [viewer, some] =
         ["dmlld2VyOnB3", "c29tZTpwdw=="].map(|it| format!("Authorization: Basic {it}"));
     for (path, database) in [("/metrics", "db=\"7\""), ("/api/status", "\"db\":7")] {
@@ -86,23 +87,24 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
 /// Each thing that is shown asks for the command that tells the same.
 // Promise: monitoring.md#access
 #[test]
+#[ignore = "slow"]
 fn who_looks_sees_what_its_user_may_know() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("slowlog-log-slower-than", "0");
     let node = options.set("http-port", "0").start();
     let (at, address) = (node.console(), node.address());
-    insist(address, &["SET", "secret-key", "1"]);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "secret-moment"]);
+    call_ok(address, &["SET", "secret-key", "1"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "secret-moment"]);
     let mut client = node.connect();
     client.call(&["CLIENT", "SETNAME", "secret-client"]).expect("an answer");
-    insist(address, &["SLOWLOG", "RESET"]);
-    insist(address, &["GET", "secret-question"]);
-    insist(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "-@all", "+info"]);
+    call_ok(address, &["SLOWLOG", "RESET"]);
+    call_ok(address, &["GET", "secret-question"]);
+    call_ok(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "-@all", "+info"]);
     // Sizes of some keys tell nothing of the others.
     let some = ["~secret-*", "+info", "+scan", "+memory", "+client|list"];
-    insist(address, &[&["ACL", "SETUSER", "some", "on", ">pw", "-@all"][..], &some[..]].concat());
+    call_ok(address, &[&["ACL", "SETUSER", "some", "on", ">pw", "-@all"][..], &some[..]].concat());
     let may = ["+info", "+slowlog|get", "+cairn.snapshot|list"];
-    insist(address, &[&["ACL", "SETUSER", "ops", "on", ">pw", "-@all"][..], &may[..]].concat());
+    call_ok(address, &[&["ACL", "SETUSER", "ops", "on", ">pw", "-@all"][..], &may[..]].concat());
     // viewer:pw, some:pw and ops:pw.
     let [viewer, some, ops] = ["dmlld2VyOnB3", "c29tZTpwdw==", "b3BzOnB3"]
         .map(|login| format!("Authorization: Basic {login}"));
@@ -114,12 +116,12 @@ fn who_looks_sees_what_its_user_may_know() {
             .map(|secret| answer.body.contains(&format!("secret-{secret}")))
     };
     assert_eq!(sees(&[]), [true; 4], "whoever needs no password may do everything");
-    insist(address, &["ACL", "SETUSER", "default", "-slowlog"]);
+    call_ok(address, &["ACL", "SETUSER", "default", "-slowlog"]);
     assert_eq!(sees(&[]), [false, true, true, true]);
     assert_eq!(sees(&[viewer]), [false; 4]);
     assert_eq!(sees(&[some]), [false, false, false, true]);
     assert_eq!(sees(&[ops]), [true, true, false, false]);
-    insist(address, &["ACL", "SETUSER", "default", "-info"]);
+    call_ok(address, &["ACL", "SETUSER", "default", "-info"]);
     for path in ["/", "/metrics", "/api/status"] {
         assert_eq!(status(at, path, &[]), 401, "{path}");
         assert_eq!(status(at, path, &[viewer]), 200, "{path}");
@@ -129,6 +131,7 @@ fn who_looks_sees_what_its_user_may_know() {
 
 // Promise: monitoring.md#access
 #[test]
+#[ignore = "slow"]
 fn a_password_holds_for_http_and_probes_do_without() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("requirepass", "sesame");
@@ -175,6 +178,7 @@ fn monitoring(file: &str) -> PathBuf {
 
 #[needs(promtool)]
 #[test]
+#[ignore = "slow"]
 fn prometheus_finds_no_fault_with_metrics_and_alerts_and_both_speak_of_the_same() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();
@@ -255,6 +259,7 @@ fn assert_named(browser: &mut Browser) {
 
 /// What only the nodes that are left know of data that lie over several shards.
 #[test]
+#[ignore = "slow"]
 fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -263,8 +268,8 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
     let mut cluster = cluster.started();
     let (at, address) = (cluster.node(0).console(), cluster.node(0).address());
     await_spread(address, 3, PATIENCE * 3);
-    insist(address, &["SET", "a", "1"]);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "before"]);
+    call_ok(address, &["SET", "a", "1"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "before"]);
     let status = || -> Value {
         let status = get(at, "/api/status", &[]).expect("an answer").body;
         serde_json::from_str(&status).expect("JSON")
@@ -273,7 +278,7 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
     assert!(process::eventually(PATIENCE, is_there), "{}", status());
     assert_eq!(status()["snapshots"][0]["name"], "before");
     for name in ["ada", "bob", "eve"] {
-        insist(address, &["CAIRN.IN", name, "SET", "owner", name]);
+        call_ok(address, &["CAIRN.IN", name, "SET", "owner", name]);
         let read = || crate::console::send(at, &[], &format!("CAIRN.IN {name} GET owner")).body;
         assert!(
             process::eventually(PATIENCE, || read() == format!(r#"[{{"value":"{name}"}}]"#)),
@@ -298,6 +303,7 @@ fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {
 
 #[needs(chromium)]
 #[test]
+#[ignore = "slow"]
 fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -307,8 +313,8 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     let leader = cluster.leader();
     let (asked, dead) = ((leader + 1) % 3, (leader + 2) % 3);
     let (at, address) = (cluster.node(asked).console(), cluster.node(asked).address());
-    insist(address, &["SET", "<img src=x onerror=alert(1)>", "1"]);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "<b>before</b>"]);
+    call_ok(address, &["SET", "<img src=x onerror=alert(1)>", "1"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "<b>before</b>"]);
     let nodes = || {
         let status = get(at, "/api/status", &[]).expect("an answer").body;
         let status: Value = serde_json::from_str(&status).expect("JSON");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, blocked, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{pause, signal};
 use cairn_tests::resp::{Conn, Reply, ask};
@@ -86,6 +86,7 @@ fn assert_consumer_is_seen(conn: &mut Conn) {
 
 // Promise: consistency.md#writes-that-change-nothing
 #[test]
+#[ignore = "slow"]
 fn polls_of_an_idle_queue_are_not_logged() {
     let scratch = Scratch::new(Medium::File);
     let node = NodeOptions::new(scratch.path()).start();
@@ -99,6 +100,7 @@ fn polls_of_an_idle_queue_are_not_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn polls_are_not_logged_at_any_node_of_a_cluster() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -145,6 +147,7 @@ fn a_poll_that_finds_something_takes_effect_once_and_survives_a_kill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deposed_leader_does_not_answer_a_poll_from_its_old_data() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -152,7 +155,7 @@ fn a_deposed_leader_does_not_answer_a_poll_from_its_old_data() {
     let mut conn = open(addresses[old], PATIENCE).expect("it listens");
     check(&mut conn, &[("SET k v", "OK"), ("LPOP jobs", "")]);
     pause(cluster.node(old).pid());
-    insist(addresses[(old + 1) % 3], &["RPUSH", "jobs", "job"]);
+    call_ok(addresses[(old + 1) % 3], &["RPUSH", "jobs", "job"]);
     conn.queue(&["LPOP", "jobs"]);
     conn.flush().expect("sent");
     signal(cluster.node(old).pid(), "CONT");
@@ -161,13 +164,14 @@ fn a_deposed_leader_does_not_answer_a_poll_from_its_old_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_were_queued_without_an_entry_are_served_by_the_next_leader() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let follower = cluster.addresses()[(leader + 1) % 3];
-    insist(follower, &["XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM"]);
-    insist(follower, &["XGROUP", "CREATECONSUMER", "stream", "g", "c"]);
+    call_ok(follower, &["XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM"]);
+    call_ok(follower, &["XGROUP", "CREATECONSUMER", "stream", "g", "c"]);
     let waiting = [
         ("BLMOVE jobs active LEFT LEFT 0", "job"),
         ("XREAD BLOCK 0 STREAMS stream $", "[[stream [[1-1 [f v]]]]]"),
@@ -177,8 +181,8 @@ fn clients_that_were_queued_without_an_entry_are_served_by_the_next_leader() {
         (blocked(PATIENCE, follower, &line.split(' ').collect::<Vec<_>>()), wanted)
     });
     cluster.kill9(leader);
-    insist(follower, &["XADD", "stream", "1-1", "f", "v"]);
-    insist(follower, &["RPUSH", "jobs", "job"]);
+    call_ok(follower, &["XADD", "stream", "1-1", "f", "v"]);
+    call_ok(follower, &["RPUSH", "jobs", "job"]);
     for (mut conn, wanted) in waiting {
         assert_eq!(shown(&conn.receive().expect("a reply")), wanted);
     }

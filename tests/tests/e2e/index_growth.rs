@@ -70,6 +70,7 @@ fn merge(schema: &str, keys: u64, write: impl Fn(u64) -> String, is_full: bool) 
 
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn a_merge_is_refused_for_what_its_tags_add() {
     for fields in [55, 250] {
         let schema = format!("SCHEMA {}", schema(fields, "t", "TAG"));
@@ -78,6 +79,7 @@ fn a_merge_is_refused_for_what_its_tags_add() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_is_refused_for_what_its_numbers_add() {
     let schema = format!("SCHEMA {}", schema(250, "n", "NUMERIC"));
     merge(&schema, 1200, |n| format!("HSET d{n} n {n}.37"), true);
@@ -107,6 +109,7 @@ fn a_small_write_is_refused_for_the_fields_that_it_brings_into_an_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn existing_keys_wait_for_room_and_no_entry_is_aborted() {
     let (_scratch, node, conn) = &mut start();
     check(conn, &[("FT.CREATE i SCHEMA x TAG", "OK")]);
@@ -126,6 +129,7 @@ fn existing_keys_wait_for_room_and_no_entry_is_aborted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_is_refused_however_it_comes_under_an_index() {
     let (_scratch, node, conn) = &mut start();
     check(conn, &[(&format!("FT.CREATE i PREFIX 1 d SCHEMA {}", schema(100, "t", "TAG")), "OK")]);
@@ -144,6 +148,7 @@ fn a_key_is_refused_however_it_comes_under_an_index() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_is_refused_for_an_index_that_its_pipeline_has_brought() {
     let (create, write) = (
         format!("FT.CREATE i SCHEMA {}", schema(100, "t", "TAG")),

@@ -82,6 +82,7 @@ fn clients_keep_what_they_are_about_when_their_threads_change() {
 
 /// Messages reach whoever subscribes, whichever thread it has come to.
 #[test]
+#[ignore = "slow"]
 fn subscribers_that_move_miss_nothing() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("io-threads", "1").start();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::Client;
 use cairn_client::commands::json::{JsonSetOptions, Precision};
 use cairn_store::layout::pool::{JSON, sb};
-use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok};
 use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::pools;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -25,6 +25,7 @@ fn checkpoint(has_writes: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn documents_outlive_a_kill_and_travel_in_files() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = |name: &str| scratch.path().join(name);
@@ -87,6 +88,7 @@ fn a_file_with_indexes_is_imported_and_they_are_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn documents_move_between_shards_and_are_set_and_read_across_them() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -97,20 +99,20 @@ fn documents_move_between_shards_and_are_set_and_read_across_them() {
         let each = keys.iter().flat_map(|key| [&[&**key], behind].concat());
         [name].into_iter().chain(each).collect::<Vec<&str>>()
     };
-    assert_eq!(insist(address, &words("JSON.MSET", &["$", r#"{"n":0}"#])).text(), "OK");
-    assert_eq!(insist(address, &["JSON.SET", "long", "$", &checkpoint(true)]).text(), "OK");
-    assert!(!insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]).is_error());
+    assert_eq!(call_ok(address, &words("JSON.MSET", &["$", r#"{"n":0}"#])).text(), "OK");
+    assert_eq!(call_ok(address, &["JSON.SET", "long", "$", &checkpoint(true)]).text(), "OK");
+    assert!(!call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]).is_error());
     await_spread(address, 4, PATIENCE);
-    assert_eq!(insist(address, &words("JSON.MSET", &["$.more", "true"])).text(), "OK");
-    assert_eq!(insist(address, &["JSON.SET", "doc:7", "$.n", "7"]).text(), "OK");
+    assert_eq!(call_ok(address, &words("JSON.MSET", &["$.more", "true"])).text(), "OK");
+    assert_eq!(call_ok(address, &["JSON.SET", "doc:7", "$.n", "7"]).text(), "OK");
     cluster.kill9(leader);
-    let reply = insist(address, &[words("JSON.MGET", &[]), vec!["none", "$.*"]].concat());
+    let reply = call_ok(address, &[words("JSON.MGET", &[]), vec!["none", "$.*"]].concat());
     let (last, found) = reply.items().split_last().expect("an array");
     assert!(last.is_null() && found.len() == keys.len(), "{reply:?}");
     for (n, text) in found.iter().enumerate() {
         assert_eq!(text.text(), if n == 7 { "[7,true]" } else { "[0,true]" });
     }
-    assert!(insist(address, &["JSON.GET", "long"]).text() == checkpoint(true));
+    assert!(call_ok(address, &["JSON.GET", "long"]).text() == checkpoint(true));
 }
 
 #[test]

@@ -52,12 +52,14 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
 /// Writers record what was acknowledged; the node is killed with -9 under load.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_missing_on_memory() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::Memory, 8, seed));
 }
 
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_missing_on_a_file() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::File, 5, seed));
 }
@@ -65,6 +67,7 @@ fn nothing_acknowledged_is_missing_on_a_file() {
 /// The check itself can fail: a directory put back to what it was a while ago has lost writes.
 #[test]
 #[should_panic(expected = "no prefix from there on gives")]
+#[ignore = "slow"]
 fn an_older_state_is_noticed() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, copy) = (scratch.path().join("data"), scratch.path().join("copy"));
@@ -86,6 +89,7 @@ fn an_older_state_is_noticed() {
 /// Each file is copied in one moment, and the next one later.
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, copy) = (scratch.path().join("data"), scratch.path().join("copy"));
@@ -150,6 +154,7 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
 
 /// Kills soon after the start, while the first commits of the new process are under way.
 #[test]
+#[ignore = "slow"]
 fn kills_in_quick_succession_lose_nothing() {
     for seed in seeds(1) {
         let scratch = Scratch::new(Medium::Memory);
@@ -190,6 +195,7 @@ fn deadlines_survive_a_kill() {
 /// acknowledged, not at all.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn a_long_value_is_all_there_or_not_at_all() {
     let scratch = Scratch::new(Medium::Memory);
     let mut options = NodeOptions::new(scratch.path());

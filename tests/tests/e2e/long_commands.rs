@@ -104,6 +104,7 @@ fn check_all(conn: &mut Conn) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_long_is_done_whole_and_outlives_a_kill() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -118,6 +119,7 @@ fn what_is_long_is_done_whole_and_outlives_a_kill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_takes_what_is_long_and_all_replicas_have_it() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -133,7 +135,7 @@ fn any_node_takes_what_is_long_and_all_replicas_have_it() {
     write_all(&mut conn);
     cluster.kill9(leader);
     let mut conn = open(address, PATIENCE).expect("it listens");
-    cairn_tests::cluster::insist(address, &["SET", "key:0", "again"]);
+    cairn_tests::cluster::call_ok(address, &["SET", "key:0", "again"]);
     check_all(&mut conn);
     cluster.up(leader);
     cluster.assert_equal();
@@ -141,6 +143,7 @@ fn any_node_takes_what_is_long_and_all_replicas_have_it() {
 
 /// Whenever the node dies, a transaction is there as a whole.
 #[test]
+#[ignore = "slow"]
 fn a_long_transaction_is_there_whole_or_not_at_all() {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");

@@ -27,6 +27,7 @@ fn assert_all_there(node: &Node, lengths: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_megabytes_are_kept_and_longer_ones_refused() {
     let lengths = [15_001, 200_000, 1_500_000, MOST];
     for medium in Medium::ALL {

@@ -49,6 +49,7 @@ fn take(stream: &mut TcpStream, pause: Duration) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_string_is_of_one_moment_whatever_is_written_while_it_is_sent() {
     const LEN: usize = 6 * MIB + 4321;
     for medium in Medium::ALL {
@@ -128,6 +129,7 @@ fn parts_of_strings_are_those_asked_for() {
 /// A client that takes nothing: a second later the room of what it was promised is there again, and
 /// it still gets the string that it asked for.
 #[test]
+#[ignore = "slow"]
 fn a_slow_client_holds_no_room() {
     const LEN: usize = 48 * MIB;
     let (_scratch, node) = lone_node();
@@ -154,6 +156,7 @@ fn a_slow_client_holds_no_room() {
 /// Behind a write on the same connection reads are of that place in it, however late their client
 /// takes them: those that wait behind one that it does not take hold no room either.
 #[test]
+#[ignore = "slow"]
 fn what_waits_behind_a_slow_reply_holds_no_room() {
     use std::io::Write;
     const LEN: usize = 48 * MIB;
@@ -187,6 +190,7 @@ fn what_waits_behind_a_slow_reply_holds_no_room() {
 /// is. When it is overwritten some are sent from copies, as many as there is room for, and the
 /// others are closed.
 #[test]
+#[ignore = "slow"]
 fn slow_clients_cost_bounded_memory() {
     const LEN: usize = 64 * MIB;
     const CLIENTS: usize = 100;
@@ -225,6 +229,7 @@ fn slow_clients_cost_bounded_memory() {
 
 /// It is sent ahead in pieces and then taken over as it lies: no copy of it needs room.
 #[test]
+#[ignore = "slow"]
 fn the_largest_value_fits_a_node_of_twice_its_size() {
     const LEN: usize = 512 * MIB;
     let scratch = Scratch::new(Medium::Memory);

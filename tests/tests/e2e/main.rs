@@ -10,6 +10,7 @@ mod blocking;
 mod blocks;
 mod cache;
 mod churn;
+mod client_tools;
 mod clients;
 mod clocks;
 mod console;

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::local::Local;
 use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
@@ -21,7 +21,7 @@ fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
     assert_eq!(path.metadata().expect("it is there").permissions().mode() & 0o777, 0o700);
     let info = Local::of(&node).call(&["CLIENT", "INFO"]).0;
     assert!(info.contains("cairn.sock:0 ") && info.contains(" flags=U "), "{info}");
-    assert!(insist(node.address(), &["CLIENT", "INFO"]).text().contains(" flags=N "));
+    assert!(call_ok(node.address(), &["CLIENT", "INFO"]).text().contains(" flags=N "));
     let (other, taken) = (Scratch::new(Medium::Memory), path.to_str().expect("text"));
     assert!(NodeOptions::new(other.path()).set("unixsocket", taken).try_start().is_err());
     let refused = node.connect().call(&["CAIRN.MAP", "k"]).expect("answered").text();
@@ -36,6 +36,7 @@ fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
 
 // Promise: arrays.md#cairnmap
 #[test]
+#[ignore = "slow"]
 fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
     let (_scratch, node) = lone_node();
     let mut local = Local::of(&node);
@@ -65,13 +66,14 @@ fn readers_share_a_file_while_the_value_stands_and_never_get_an_old_one() {
 /// Each node leads some shards, follows others, and lacks the rest.
 // Promise: arrays.md#cairnmap
 #[test]
+#[ignore = "slow"]
 fn any_node_maps_what_was_just_written() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 4, 3, "2");
     let mut locals: Vec<Local> = (0..3).map(|at| Local::of(cluster.node(at))).collect();
     for turn in 0..60 {
         let (key, value) = (format!("k{}", turn % 12), turn.to_string().repeat(10_000));
-        insist(cluster.node(turn % 3).address(), &["SET", &key, &value]);
+        call_ok(cluster.node(turn % 3).address(), &["SET", &key, &value]);
         for local in &mut locals {
             assert!(local.map(&key).0 == value, "{key} in turn {turn}");
         }

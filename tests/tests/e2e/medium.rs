@@ -57,6 +57,7 @@ fn ended_saying(node: Node, parts: &[&str]) -> NodeOptions {
 
 // Promise: failures.md#a-medium-that-fails
 #[test]
+#[ignore = "slow"]
 fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -77,6 +78,7 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
 
 /// A part of a page behind the end of a file gives no signal: the next commit notices.
 #[test]
+#[ignore = "slow"]
 fn a_pool_cut_inside_a_page_stops_the_commits() {
     let (scratch, node) = lone_node();
     load(&node);
@@ -94,6 +96,7 @@ fn a_pool_cut_inside_a_page_stops_the_commits() {
 
 // Promise: failures.md#a-medium-that-fails
 #[test]
+#[ignore = "slow"]
 fn a_log_cut_under_a_running_node_stops_it_with_file_and_offset() {
     let (scratch, node) = lone_node();
     load(&node);
@@ -247,6 +250,7 @@ fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
 /// NFS answers so, and some file systems in user space.
 #[needs(strace)]
 #[test]
+#[ignore = "slow"]
 fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
     let strace = tools::program("strace").display().to_string();
     let inject = "inject=fallocate:error=EOPNOTSUPP";
@@ -280,6 +284,7 @@ fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
 // Promise: failures.md#slow-disks-commands-and-networks
 #[needs(strace)]
 #[test]
+#[ignore = "slow"]
 fn calls_that_signals_interrupt_are_made_again() {
     let strace = tools::program("strace");
     let calls = "fallocate,msync,madvise,fstatfs,statfs,statx,recvfrom,sendto,writev";

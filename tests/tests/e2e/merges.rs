@@ -95,6 +95,7 @@ fn values_are_for_users_who_may_read_them() {
 
 // Promise: databases.md#merges
 #[test]
+#[ignore = "slow"]
 fn a_pool_without_room_refuses_a_merge_whole() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
@@ -121,6 +122,7 @@ fn a_pool_without_room_refuses_a_merge_whole() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_client_library_merges_compares_and_schedules() {
     let (_scratch, node) = lone_node();
     let own = Client::open(Options::new(node.address().to_string())).await.unwrap().database(100);

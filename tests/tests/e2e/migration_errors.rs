@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::node::lone_node;
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::Conn;
@@ -47,7 +47,7 @@ fn a_script_that_declares_no_keys_follows_its_database() {
         reply.is_error().then(|| reply.text())
     };
     let errors = errors_during([1, 5, 9, 15].map(in_database).into(), script, || {
-        insist(node.address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
+        call_ok(node.address(), &["CAIRN.CLUSTER", "SHARDS", "4"]);
         await_spread(node.address(), 4, PATIENCE);
     });
     assert_eq!(errors.first(), None);
@@ -55,12 +55,13 @@ fn a_script_that_declares_no_keys_follows_its_database() {
 
 // Promise: runbook.md#errors-that-clients-get
 #[test]
+#[ignore = "slow"]
 fn a_migration_that_stalls_shows_clients_no_internal_error() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
     let leader = cluster.leader();
     let (asked, stalled) = (cluster.node(leader).address(), cluster.node((leader + 1) % 3).pid());
-    insist(asked, &["DEBUG", "POPULATE", "20000"]);
+    call_ok(asked, &["DEBUG", "POPULATE", "20000"]);
     let conns = (0..12).map(|_| open(asked, PATIENCE).expect("it listens")).collect();
     let value = "x".repeat(1 << 20);
     // Commands that take their own way to a shard: a staged write, and one that is divided by the node.
@@ -73,7 +74,7 @@ fn a_migration_that_stalls_shows_clients_no_internal_error() {
         Some(reply.expect("answered")).filter(|reply| reply.is_error()).map(|reply| reply.text())
     };
     let errors = errors_during(conns, write, || {
-        insist(asked, &["CAIRN.CLUSTER", "SHARDS", "9"]);
+        call_ok(asked, &["CAIRN.CLUSTER", "SHARDS", "9"]);
         assert!(eventually(PATIENCE, || {
             let status = layout(asked);
             let mut new = status["shards"].as_array().expect("shards").iter().skip(4);

@@ -236,6 +236,7 @@ fn add_large(conn: &mut Conn) {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_file_of_redis_is_imported_with_every_key() {
     let scene = Scene::new(&[]);
     fill(scene.redis.address(), 0..40);
@@ -325,6 +326,7 @@ fn what_a_module_wrote_is_refused_by_name_or_left_out() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_target_whose_memory_is_full_says_what_to_do() {
     let scene = Scene::new(&[]);
     let mut conn = scene.redis.connect();
@@ -485,12 +487,14 @@ fn move_live(options: &[&str], is_broken_once: bool) {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_running_server_is_moved_under_writes() {
     move_live(&["--repl-diskless-sync", "no"], false);
 }
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_move_goes_on_after_its_connection_broke() {
     let diskless = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"];
     move_live(&diskless, true);
@@ -498,6 +502,7 @@ fn a_move_goes_on_after_its_connection_broke() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_move_says_what_a_source_refuses() {
     let scene = Scene::new(&[]);
     let place = scene.redis.address();
@@ -517,6 +522,7 @@ fn a_move_says_what_a_source_refuses() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn what_is_exported_redis_loads() {
     let data = Scratch::new(Medium::Memory);
     export_from(NodeOptions::new(data.path()).start());
@@ -524,6 +530,7 @@ fn what_is_exported_redis_loads() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn what_is_exported_of_several_shards_redis_loads() {
     let data = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(data.path()).set("memory", "512mb").set("shards", "4").start();
@@ -559,6 +566,7 @@ fn export_from(node: Node) {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn keys_migrate_both_ways() {
     let scene = Scene::new(&[]);
     fill(scene.node.address(), 300..306);
@@ -599,6 +607,7 @@ fn keys_migrate_both_ways() {
 /// Both answer the same, whatever is wrong.
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn migrate_answers_what_redis_answers() {
     let scene = Scene::new(&[]);
     let other = redis(scene.here.path(), &[]);

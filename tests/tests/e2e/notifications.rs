@@ -197,6 +197,7 @@ const COMMANDS: &[&str] = &[
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn events_are_those_of_redis() {
     let oracle = Peer::oracle();
     let (_scratch, node) = lone_node();
@@ -246,6 +247,7 @@ fn only_what_was_asked_for_is_told() {
 
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn every_node_tells_its_own_clients_the_same_in_the_same_order() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::{self, eventually};
@@ -88,6 +88,7 @@ fn check_all(address: SocketAddr, time_us: i64) {
 
 // Promise: consistency.md#each-command-once
 #[test]
+#[ignore = "slow"]
 fn a_repetition_gets_the_first_reply_also_after_a_kill() {
     for medium in [Medium::Memory, Medium::File] {
         let scratch = Scratch::new(medium);
@@ -157,6 +158,7 @@ fn receipts_of_reads_do_not_take_the_last_room_of_a_disk() {
 
 #[needs(faketime)]
 #[test]
+#[ignore = "slow"]
 fn receipts_stay_within_their_budget_and_are_forgotten() {
     let scratch = Scratch::new(Medium::Memory);
     let node = wall_clock::faked(NodeOptions::new(scratch.path()).set("memory", "32mb")).start();
@@ -177,6 +179,7 @@ fn receipts_stay_within_their_budget_and_are_forgotten() {
 
 // Promise: consistency.md#each-command-once
 #[test]
+#[ignore = "slow"]
 fn receipts_outlive_their_leader_and_follow_keys_that_move() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -196,7 +199,7 @@ fn receipts_outlive_their_leader_and_follow_keys_that_move() {
     };
     assert_eq!(divided("whole"), "OK 4 0");
     for (shards, wanted) in [(2, "OK 4 0"), (3, "OK 4 4")] {
-        insist(one, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+        call_ok(one, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
         await_spread(one, shards, PATIENCE);
         assert_eq!(divided("parts"), wanted);
     }
@@ -206,6 +209,7 @@ fn receipts_outlive_their_leader_and_follow_keys_that_move() {
 
 // Promise: consistency.md#each-command-once
 #[test]
+#[ignore = "slow"]
 fn clients_of_nodes_that_survive_see_only_a_pause() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -254,6 +258,7 @@ fn clients_of_nodes_that_survive_see_only_a_pause() {
 
 /// The same user keeps its replies through a change of its password.
 #[test]
+#[ignore = "slow"]
 fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -265,19 +270,19 @@ fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {
         assert!(eventually(PATIENCE, || !conn.call(&["AUTH", user, password]).unwrap().is_error()));
         send(&mut conn, name, command)
     };
-    let make = |password| insist(first, &["ACL", "SETUSER", "ada", "on", password, "~*", "+@all"]);
-    insist(first, &["SET", "k", "private"]);
+    let make = |password| call_ok(first, &["ACL", "SETUSER", "ada", "on", password, "~*", "+@all"]);
+    call_ok(first, &["SET", "k", "private"]);
     make(">one");
     assert_eq!(ask(first, "ada", "one", "! GETDEL k"), "private");
     make(">two");
     assert_eq!(ask(second, "ada", "two", "! GETDEL k"), "private");
-    insist(first, &["ACL", "DELUSER", "ada"]);
+    call_ok(first, &["ACL", "DELUSER", "ada"]);
     make(">three");
     assert_eq!(ask(second, "ada", "three", "! GETDEL k"), "nil");
-    assert!(!shown(&insist(first, &["ACL", "LIST"])).contains("cairn-user"));
+    assert!(!shown(&call_ok(first, &["ACL", "LIST"])).contains("cairn-user"));
 
-    let create = || insist(first, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
+    let create = || call_ok(first, &["CAIRN.TENANT", "CREATE", "acme"]).items()[3].text();
     assert_eq!(ask(first, "acme", &create(), "SET k private; ! GETDEL k"), "OK private");
-    insist(first, &["CAIRN.TENANT", "DELETE", "acme"]);
+    call_ok(first, &["CAIRN.TENANT", "DELETE", "acme"]);
     assert_eq!(ask(second, "acme", &create(), "! GETDEL k"), "nil");
 }

@@ -34,6 +34,7 @@ fn ok(conn: &mut Conn, command: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_tool_logs_in_as_whom_it_is_told() {
     let (scratch, out) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let node = NodeOptions::new(scratch.path()).start();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, insist, open};
+use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::eventually;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -38,6 +38,7 @@ fn assert_refused(options: &NodeOptions, evidence: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_node_refuses_to_start_where_a_password_was_meant() {
     type Mistake = fn(NodeOptions) -> NodeOptions;
     let mistakes: [(Mistake, &str); 8] = [
@@ -77,6 +78,7 @@ fn a_node_that_had_a_password_refuses_to_lose_it_by_accident() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requirepass_wins_unless_a_command_gave_the_default_user_a_password() {
     const ALL: [&str; 5] = ["", "file", "first", "command", "new"];
     for (conf, command, before, after) in [
@@ -111,10 +113,11 @@ fn requirepass_wins_unless_a_command_gave_the_default_user_a_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_asks_for_the_password_of_its_options_although_its_cluster_has_users() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
-    insist(cluster.addresses()[0], &["ACL", "SETUSER", "default", "-flushall"]);
+    call_ok(cluster.addresses()[0], &["ACL", "SETUSER", "default", "-flushall"]);
     let file = scratch.path().join("users");
     fs::write(&file, "user default on >file ~* +@all").expect("written");
     for (at, option, value, password) in
@@ -128,6 +131,7 @@ fn a_member_asks_for_the_password_of_its_options_although_its_cluster_has_users(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_node_refuses_to_start_where_a_password_was_meant() {
     let scratch = Scratch::new(Medium::Memory);
     let source = NodeOptions::new(&scratch.path().join("source")).start();
@@ -141,6 +145,7 @@ fn a_restored_node_refuses_to_start_where_a_password_was_meant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_with_a_new_disk_and_an_empty_password_lets_nobody_in() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());

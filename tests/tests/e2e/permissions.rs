@@ -209,6 +209,7 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
 /// Every row of the command table, asked for by some sixty users.
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn every_command_is_held_to_what_its_user_may_do() {
     let (_scratch, node) = lone_node();
     let (mut admin, users, requests) = (node.connect(), users(), requests());
@@ -241,6 +242,7 @@ fn every_command_is_held_to_what_its_user_may_do() {
 
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn scripts_and_transactions_are_no_way_around() {
     let (_scratch, node) = lone_node();
     let ways = ["eval", "multi", "exec", "discard"];

@@ -12,6 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// redis-py, Jedis and others read only once all is sent: far more than the sockets' buffers hold.
 #[test]
+#[ignore = "slow"]
 fn a_pipeline_may_be_sent_whole_before_its_replies_are_read() {
     const REQUESTS: usize = 60_000;
     let (_scratch, node) = lone_node();
@@ -53,6 +54,7 @@ fn slow_reads(node: &Node) -> (Vec<u8>, Vec<u8>) {
 /// The client is always ahead of the node, unless it is kept from sending for a moment: then a node
 /// that stops rightly finds nothing more, and another try must tell.
 #[test]
+#[ignore = "slow"]
 fn what_was_received_of_a_pipeline_is_answered_before_a_stop() {
     let is_answered = || {
         let scratch = Scratch::new(Medium::Memory);

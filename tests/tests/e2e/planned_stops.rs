@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::http;
 use cairn_tests::node::{binary, is_well, lone_node};
 use cairn_tests::process::{self, eventually};
@@ -26,7 +26,7 @@ fn sharded(scratch: &Scratch, nodes: u16, shards: usize, replicas: &str) -> Clus
     cluster.set("shards", &shards.to_string());
     let cluster = cluster.started();
     await_spread(cluster.node(0).address(), shards, PATIENCE);
-    insist(cluster.node(0).address(), &["DEBUG", "POPULATE", "200"]);
+    call_ok(cluster.node(0).address(), &["DEBUG", "POPULATE", "200"]);
     await_ready(&cluster);
     cluster
 }
@@ -66,6 +66,7 @@ fn remove(cluster: &Cluster, at: usize, words: &str) -> String {
 
 // Promise: runbook.md#replace-a-node-whose-disk-is-gone
 #[test]
+#[ignore = "slow"]
 fn disks_can_be_replaced_in_turn_as_soon_as_the_node_is_ready() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 3, 4, "3");
@@ -84,11 +85,12 @@ fn disks_can_be_replaced_in_turn_as_soon_as_the_node_is_ready() {
         };
         assert!(data_shards(&layout).iter().all(votes), "node {own} is ready: {layout:#}");
     }
-    assert_eq!(insist(cluster.node(0).address(), &["DBSIZE"]).int(), Some(200));
+    assert_eq!(call_ok(cluster.node(0).address(), &["DBSIZE"]).int(), Some(200));
 }
 
 // Promise: runbook.md#ready-and-safe-to-stop
 #[test]
+#[ignore = "slow"]
 fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 3, 4, "3");
@@ -108,7 +110,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     cluster.up(1);
     assert!(eventually(PATIENCE, is_safe));
     cluster.kill9(2);
-    assert_eq!(insist(first, &["DBSIZE"]).int(), Some(200));
+    assert_eq!(call_ok(first, &["DBSIZE"]).int(), Some(200));
 
     let (_scratch, alone) = lone_node();
     let (is_safe, why) = cairn("health", alone.address(), &["--safe-to-stop"]);
@@ -117,6 +119,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
 
 // Promise: runbook.md#ready-and-safe-to-stop
 #[test]
+#[ignore = "slow"]
 fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status() {
     let scratch = Scratch::new(Medium::Memory);
     // The shards on the dead node keep one replica of two.
@@ -164,11 +167,12 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
 
 // Promise: runbook.md#ready-and-safe-to-stop
 #[test]
+#[ignore = "slow"]
 fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = sharded(&scratch, 3, 3, "1");
     let first = cluster.node(0).address();
-    insist(first, &["CAIRN.CLUSTER", "REPLICAS", "3"]);
+    call_ok(first, &["CAIRN.CLUSTER", "REPLICAS", "3"]);
     assert!(eventually(PATIENCE, || {
         assert!((0..3).any(|at| probe(&cluster, at, "/ready") == 200));
         probe(&cluster, 0, "/safe-to-stop") == 200
@@ -179,6 +183,7 @@ fn nodes_stay_ready_while_all_of_them_are_given_replicas() {
 
 // Promise: runbook.md#add-a-member-take-one-out
 #[test]
+#[ignore = "slow"]
 fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given_up() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 4, 4, "1");
@@ -189,9 +194,9 @@ fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given
     }
     assert_eq!(remove(&cluster, 0, &format!("{} NOW", ids[3])), "ERR syntax error");
     assert!(cairn("cluster", first, &["drain", &ids[3]]).0);
-    insist(first, &["CAIRN.RAFT", "REMOVE", &ids[3]]);
+    call_ok(first, &["CAIRN.RAFT", "REMOVE", &ids[3]]);
     cluster.kill9(3);
-    assert_eq!(insist(first, &["DBSIZE"]).int(), Some(200));
+    assert_eq!(call_ok(first, &["DBSIZE"]).int(), Some(200));
 
     // It may only be restarting.
     cluster.kill9(2);
@@ -200,11 +205,12 @@ fn a_node_with_the_only_replica_of_a_shard_is_removed_only_when_drained_or_given
         assert_ne!(refusal, "OK");
         refusal.contains("FORCE")
     }));
-    insist(first, &["CAIRN.RAFT", "REMOVE", &ids[2], "FORCE"]);
+    call_ok(first, &["CAIRN.RAFT", "REMOVE", &ids[2], "FORCE"]);
 }
 
 // Promise: runbook.md#add-a-member-take-one-out
 #[test]
+#[ignore = "slow"]
 fn two_removals_do_not_take_the_majority_of_a_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = sharded(&scratch, 5, 2, "3");
@@ -219,20 +225,21 @@ fn two_removals_do_not_take_the_majority_of_a_shard() {
         refusal.contains("which is no majority")
     }));
     // The dead one may go, and then the other once its shards have their replicas again.
-    insist(cluster.node(asked).address(), &["CAIRN.RAFT", "REMOVE", &ids[dead]]);
+    call_ok(cluster.node(asked).address(), &["CAIRN.RAFT", "REMOVE", &ids[dead]]);
     assert!(eventually(PATIENCE, || remove(&cluster, asked, &ids[live]) == "OK"));
     cluster.kill9(live);
-    assert_eq!(insist(cluster.node(asked).address(), &["DBSIZE"]).int(), Some(200));
+    assert_eq!(call_ok(cluster.node(asked).address(), &["DBSIZE"]).int(), Some(200));
 }
 
 // Promise: runbook.md#spread-the-data-over-several-shards
 #[test]
+#[ignore = "slow"]
 fn the_status_counts_slots_where_they_are_while_they_move() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
     let first = cluster.node(0).address();
-    insist(first, &["DEBUG", "POPULATE", "2000"]);
-    insist(first, &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    call_ok(first, &["DEBUG", "POPULATE", "2000"]);
+    call_ok(first, &["CAIRN.CLUSTER", "SHARDS", "4"]);
     let held = |shard: &Value| shard["slots_held"].as_u64();
     assert!(eventually(PATIENCE, || {
         let status = layout(first);
@@ -257,6 +264,7 @@ fn pre_upgrade_hook(tools: &Path, force: &str) -> Child {
 
 #[needs(redis_tools)]
 #[test]
+#[ignore = "slow"]
 fn the_charts_rollout_waits_for_a_pod_that_is_down() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());

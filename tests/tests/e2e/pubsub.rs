@@ -130,6 +130,7 @@ fn who_waits_for_a_key_is_told_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_subscriber_is_sent_first_what_was_published_before() {
     let (_scratch, node) = lone_node();
     let mut other = node.connect();
@@ -207,6 +208,7 @@ fn next(conn: &mut Conn) -> String {
 
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn all_nodes_hear_what_is_published_on_any_and_a_dead_one_holds_up_nobody() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_client::commands::lists::{End, MoveOptions};
 use cairn_client::commands::streams::{Consumer, ReadCaps};
 use cairn_client::{Client, Error};
-use cairn_tests::cluster::{Cluster, blocked, insist};
+use cairn_tests::cluster::{Cluster, blocked, call_ok};
 use cairn_tests::node::lone_node;
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
@@ -86,6 +86,7 @@ fn elements_move_in_the_order_that_is_asked_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn followers_move_and_deliver_what_their_leader_does() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -110,8 +111,8 @@ fn followers_move_and_deliver_what_their_leader_does() {
 
     let reader = wait("XREAD MAXCOUNT 1 BLOCK 0 STREAMS s $");
     for key in ["s", "t"] {
-        (1..=3).for_each(|id| drop(insist(follower, &words(&format!("XADD {key} {id} f v")))));
-        insist(follower, &["XGROUP", "CREATE", key, "g", "0"]);
+        (1..=3).for_each(|id| drop(call_ok(follower, &words(&format!("XADD {key} {id} f v")))));
+        call_ok(follower, &["XGROUP", "CREATE", key, "g", "0"]);
     }
     assert_eq!(got(reader), "s 1-0 f v");
     // Each entry has 31 bytes.

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use cairn_needs::needs;
 use cairn_tests::node::{Node, NodeOptions, Refusal, binary, lone_node};
+use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
@@ -205,10 +206,11 @@ fn a_pool_of_a_newer_format_is_refused_naming_both_versions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_damaged_superblock_costs_nothing() {
     for (copy, orderly) in [(0, true), (1, true), (0, false), (1, false)] {
         let (scratch, options) = filled(Medium::Memory, orderly);
-        let options = options.damaged();
+        let options = options.expecting(Fault::Corruption);
         overwrite(&pool(scratch.path()), SUPERBLOCKS[copy] + 48, &[0xee; 64]);
         has_everything(&options);
         // And it is mended: the other copy may go next.
@@ -229,6 +231,7 @@ fn two_damaged_superblocks_are_refused_with_file_and_offset() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_truncated_pool_is_refused_with_file_offset_and_remedy() {
     for medium in Medium::ALL {
         let (scratch, options) = filled(medium, true);
@@ -261,6 +264,7 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
 
 /// A cut behind the last record loses nothing; a cut inside what was acknowledged is refused.
 #[test]
+#[ignore = "slow"]
 fn a_truncated_log_is_refused_or_harmless() {
     for orderly in [false, true] {
         for len in [0, 100, 512, 4096, 20_000, 8 << 20] {

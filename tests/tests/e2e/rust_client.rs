@@ -39,6 +39,7 @@ fn hosts(cluster: &Cluster, first: usize) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
     let (scratch, stranger) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let (dir, port) = (scratch.path().display(), ports::claim(2));
@@ -80,6 +81,7 @@ async fn urls_reach_a_node_by_tls_and_by_its_socket() -> Result<(), Error> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -192,6 +194,7 @@ async fn goes_straight(client: &Client, cluster: &Cluster) -> Result<bool, Error
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn commands_follow_the_leaders_of_their_shards() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
     let (mut cluster, direct) = (Cluster::plan(scratch.path()), ports::claim(3));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, NodeOptions, binary};
 use cairn_tests::peer::Peer;
 use cairn_tests::process::{assert_in_time, eventually};
@@ -60,6 +60,7 @@ fn scripts_are_there_after_a_crash_and_a_flush() {
 /// Each script adds to a string, a long list and a large hash. A lone node in memory writes these before it logs them.
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn a_kill_among_scripts_leaves_each_whole_and_loses_none_that_was_answered() {
     const ADD: &str = "local n = redis.call('incr', KEYS[1]) redis.call('rpush', 'list', n) \
                        redis.call('hset', 'hash', n, string.rep('x', 100)) return n";
@@ -139,6 +140,7 @@ fn count(addresses: &[SocketAddr], clients: usize, times: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_want_one_key_each_see_what_the_others_did() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -195,6 +197,7 @@ fn what_stands_around_a_script_keeps_its_place() {
 
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn a_script_that_never_ends_holds_up_no_reader_and_leaves_nothing() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("busy-reply-threshold", "300").start();
@@ -237,6 +240,7 @@ fn a_script_that_never_ends_holds_up_no_reader_and_leaves_nothing() {
 
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn a_script_that_takes_long_is_done_whole() {
     const MANY: &str = "for i = 1, 100000 do redis.call('set', 'k' .. i % 5000, i) end \
                         return redis.call('dbsize')";
@@ -251,6 +255,7 @@ fn a_script_that_takes_long_is_done_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_that_want_all_memory_get_none_of_it() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();
@@ -270,6 +275,7 @@ fn scripts_that_want_all_memory_get_none_of_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_are_evicted_for_scripts_too() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path())
@@ -288,20 +294,21 @@ fn keys_are_evicted_for_scripts_too() {
 
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn any_node_takes_scripts_and_a_dead_leader_loses_none() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let addresses = cluster.addresses();
     let follower = addresses[(leader + 1) % 3];
-    let release = insist(follower, &["SCRIPT", "LOAD", RELEASE]).text();
+    let release = call_ok(follower, &["SCRIPT", "LOAD", RELEASE]).text();
     let library = "#!lua name=counters\nredis.register_function('count', function(keys) \
                    return redis.call('incr', keys[1]) end)";
-    insist(follower, &["FUNCTION", "LOAD", library]);
+    call_ok(follower, &["FUNCTION", "LOAD", library]);
     assert_eq!(count(&addresses, 9, 20), 180);
     for address in &addresses {
-        insist(*address, &["SET", "lock", "mine"]);
-        assert_eq!(insist(*address, &["EVALSHA", &release, "1", "lock", "mine"]).int(), Some(1));
+        call_ok(*address, &["SET", "lock", "mine"]);
+        assert_eq!(call_ok(*address, &["EVALSHA", &release, "1", "lock", "mine"]).int(), Some(1));
     }
     let stop = AtomicBool::new(false);
     let (acknowledged, lost) = std::thread::scope(|scope| {
@@ -324,27 +331,28 @@ fn any_node_takes_scripts_and_a_dead_leader_loses_none() {
         stop.store(true, Ordering::Relaxed);
         counting.join().expect("counts")
     });
-    let counted = insist(follower, &["GET", "fcalls"]).text().parse::<u64>().expect("a number");
+    let counted = call_ok(follower, &["GET", "fcalls"]).text().parse::<u64>().expect("a number");
     assert!(
         (acknowledged..=acknowledged + lost).contains(&counted),
         "{acknowledged} {lost} {counted}"
     );
     assert!(acknowledged > 100, "{acknowledged}");
-    insist(follower, &["SET", "lock", "mine"]);
-    assert_eq!(insist(follower, &["EVALSHA", &release, "1", "lock", "mine"]).int(), Some(1));
+    call_ok(follower, &["SET", "lock", "mine"]);
+    assert_eq!(call_ok(follower, &["EVALSHA", &release, "1", "lock", "mine"]).int(), Some(1));
     cluster.up(leader);
     cluster.assert_equal();
 }
 
 // Promise: consistency.md#scripts
 #[test]
+#[ignore = "slow"]
 fn a_leader_with_an_endless_script_is_replaced() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let leader = cluster.leader();
     let addresses = cluster.addresses();
     let other = addresses[(leader + 1) % 3];
-    insist(other, &["SET", "k", "v"]);
+    call_ok(other, &["SET", "k", "v"]);
     std::thread::scope(|scope| {
         let address = addresses[leader];
         let endless = scope.spawn(move || {
@@ -352,7 +360,7 @@ fn a_leader_with_an_endless_script_is_replaced() {
         });
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(cluster.leader(), leader, "heartbeats go on");
-        assert_eq!(insist(other, &["GET", "k"]).text(), "v");
+        assert_eq!(call_ok(other, &["GET", "k"]).text(), "v");
         cluster.stop(leader);
         drop(endless.join());
     });
@@ -361,7 +369,7 @@ fn a_leader_with_an_endless_script_is_replaced() {
             conn.call(&["SET", "k", "w"]).is_ok_and(|reply| !reply.is_error())
         })
     }));
-    assert!(insist(other, &["EXISTS", "half"]).int() == Some(0));
+    assert!(call_ok(other, &["EXISTS", "half"]).int() == Some(0));
     cluster.up(leader);
     cluster.assert_equal();
 }
@@ -465,6 +473,7 @@ fn commands_about_scripts_answer_as_redis_does() {
 
 /// What a script publishes reaches the clients of every node, behind what it wrote.
 #[test]
+#[ignore = "slow"]
 fn what_scripts_publish_is_heard_on_every_node() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -477,7 +486,7 @@ fn what_scripts_publish_is_heard_on_every_node() {
     const SAY: &str =
         "redis.call('set', KEYS[1], 'v') return redis.call('publish', 'news', ARGV[1])";
     // The nodes tell each other who subscribes, and whichever leads executes the script.
-    let counted = |address| insist(address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int();
+    let counted = |address| call_ok(address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int();
     let is_known = || cluster.addresses().into_iter().all(|address| counted(address) == Some(3));
     assert!(eventually(Duration::from_secs(30), is_known), "three subscribe");
     for n in 0..20 {
@@ -575,6 +584,7 @@ fn each_script_is_told_a_time_of_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_library_that_never_loads_is_given_up() {
     let scratch = Scratch::new(Medium::Memory);
     let node = start(&scratch);
@@ -669,4 +679,15 @@ fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
     let report =
         cairn_store::check::check_file(&scratch.path().join("shard-0.pool"), true, &mut |_, _| {});
     assert!(report.expect("it opens").is_clean());
+}
+
+#[test]
+fn the_deepest_nesting_fits_a_nodes_stack() {
+    let (_scratch, node) = cairn_tests::node::lone_node();
+    let script = r"local function nest(n)
+            if n == 0 then return #cmsgpack.unpack(('\145'):rep(1000) .. '\1') end
+            return (('x'):gsub('x', function() return nest(n - 1) end))
+        end
+        return nest(90)";
+    assert_eq!(call_ok(node.address(), &["EVAL", script, "0"]).text(), "1");
 }

@@ -8,7 +8,7 @@ use cairn_client::commands::search::{IndexOn, SearchField, SearchOptions};
 use cairn_client::commands::vector_sets::{Like, VAddOptions, VSimOptions};
 use cairn_client::{Client, Error, Options};
 use cairn_tests::bench::pour;
-use cairn_tests::cluster::{Cluster, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, layout, open};
 use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, Reply};
@@ -37,7 +37,7 @@ fn call(conn: &mut Conn, command: &str) -> Reply {
 }
 
 fn ask(address: SocketAddr, command: &str) -> Reply {
-    insist(address, &words(command).iter().map(String::as_str).collect::<Vec<_>>())
+    call_ok(address, &words(command).iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 fn note(n: i64) -> String {
@@ -93,6 +93,7 @@ fn answers_outlive_a_kill_and_come_back_with_a_rollback() {
 
 // Promise: search.md#several-shards
 #[test]
+#[ignore = "slow"]
 fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -146,6 +147,7 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
 
 // Promise: search.md#several-shards
 #[test]
+#[ignore = "slow"]
 fn indexes_come_change_and_go_while_keys_move() {
     let (_scratch, node) = lone_node();
     let (address, mut conn) = (node.address(), open(node.address(), PATIENCE).expect("it listens"));
@@ -177,6 +179,7 @@ fn indexes_come_change_and_go_while_keys_move() {
 
 // Promise: search.md#cursors
 #[test]
+#[ignore = "slow"]
 fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
     let (_scratch, node) = lone_node();
     fill(node.address());
@@ -209,6 +212,7 @@ fn a_cursor_has_the_rows_of_one_moment_for_its_user_alone() {
 
 // Promise: search.md#users
 #[test]
+#[ignore = "slow"]
 fn an_index_is_for_users_who_may_read_all_its_prefixes() {
     let (_scratch, node) = lone_node();
     fill(node.address());
@@ -241,6 +245,7 @@ fn an_index_is_for_users_who_may_read_all_its_prefixes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_index_has_the_keys_that_were_there_and_takes_them_all_along() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
@@ -257,6 +262,7 @@ fn a_new_index_has_the_keys_that_were_there_and_takes_them_all_along() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_node_takes_pipelines_of_indexed_documents_until_it_is_full() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "64mb").start();

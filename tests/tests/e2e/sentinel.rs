@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process::{self, eventually};
 use cairn_tests::resp::{Conn, Reply, ask};
@@ -131,6 +131,7 @@ fn a_failover_at_a_follower_is_published_with_several_shards() {
 
 // Promise: sentinel.md#when-a-node-fails
 #[test]
+#[ignore = "slow"]
 fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = three(&scratch, 1);
@@ -151,7 +152,7 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
         vec!["SENTINEL", "MASTERS"],
         vec!["SENTINEL", "CKQUORUM", "mymaster"],
     ]);
-    let replies = replies.expect("late: the node answers for a second before it closes");
+    let replies = replies.expect("the node answers for a second before it closes");
     assert!(replies[0].is_null());
     assert_eq!(column(&replies[1], "flags"), ["s_down,master,disconnected"]);
     assert!(replies[2].text().starts_with("NOQUORUM"));
@@ -181,12 +182,13 @@ const NO_ENDPOINT: &str = "ON moving-endpoint-type none";
 
 // Promise: sentinel.md#planned-stops
 #[test]
+#[ignore = "slow"]
 fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = three(&scratch, 1);
     let leader = agreed_master(&cluster);
     let node = cluster.nodes[leader].take().expect("it is up");
-    insist(node.address(), &["SET", "key", "value"]);
+    call_ok(node.address(), &["SET", "key", "value"]);
     assert!(say(&mut node.connect(), "CLIENT MAINT_NOTIFICATIONS ON").text().contains("RESP3"));
     let [mut inside, mut idle, mut blocked] =
         [(); 3].map(|()| wanting_notices(&node, "redis-py(kombu_v5)", INTERNAL));
@@ -221,6 +223,7 @@ fn a_node_that_stops_names_the_leader_and_serves_until_its_clients_have_moved() 
 
 // Promise: sentinel.md#planned-stops
 #[test]
+#[ignore = "slow"]
 fn a_host_with_a_subscriber_of_redis_py_gets_no_notice() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = three(&scratch, 1);
@@ -281,6 +284,7 @@ impl Pool {
 
 // Promise: sentinel.md#planned-failovers
 #[test]
+#[ignore = "slow"]
 fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = three(&scratch, 1);
@@ -318,7 +322,7 @@ fn a_pool_that_closes_busy_connections_at_a_planned_switch_writes_nothing_twice(
     });
     let (master, _) = pool.state.into_inner().expect("no panic");
     assert_eq!(
-        insist(master, &["GET", "counter"]).text(),
+        call_ok(master, &["GET", "counter"]).text(),
         pool.acknowledged.into_inner().to_string()
     );
 }

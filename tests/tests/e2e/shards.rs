@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout, open};
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process::{assert_in_time, eventually};
 use cairn_tests::resp::Conn;
@@ -109,13 +109,14 @@ fn data_are_spread_at_birth_however_soon_clients_write() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("memory", "512mb");
     let node = options.clone().set("shards", "4").start();
-    assert_eq!(insist(node.address(), &["SET", "quick", "1"]).text(), "OK");
+    assert_eq!(call_ok(node.address(), &["SET", "quick", "1"]).text(), "OK");
     await_spread(node.address(), 4, PATIENCE);
-    assert_eq!(insist(node.address(), &["GET", "quick"]).text(), "1");
+    assert_eq!(call_ok(node.address(), &["GET", "quick"]).text(), "1");
 }
 
 // Promise: differences.md#data-over-several-shards
 #[test]
+#[ignore = "slow"]
 fn each_key_is_counted_and_listed_once_while_keys_move() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
@@ -133,6 +134,7 @@ fn each_key_is_counted_and_listed_once_while_keys_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_transactions_of_reads_find_keys_that_move() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
@@ -154,6 +156,7 @@ fn long_transactions_of_reads_find_keys_that_move() {
 
 // Promise: consistency.md#over-several-shards
 #[test]
+#[ignore = "slow"]
 fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
@@ -203,6 +206,7 @@ fn spread_node(scratch: &Scratch) -> Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_one_shard_answers_all_of_them_answer_together() {
     let scratch = Scratch::new(Medium::Memory);
     let node = spread_node(&scratch);
@@ -291,6 +295,7 @@ fn what_one_shard_answers_all_of_them_answer_together() {
 
 // Promise: consistency.md#over-several-shards
 #[test]
+#[ignore = "slow"]
 fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -336,7 +341,7 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
         if most { count >= 3 } else { count == 0 }
     };
     assert!(eventually(PATIENCE, || has(true)), "{:#}", layout(address));
-    insist(address, &["CAIRN.CLUSTER", "DRAIN", &at]);
+    call_ok(address, &["CAIRN.CLUSTER", "DRAIN", &at]);
     assert!(eventually(PATIENCE, || has(false)), "{:#}", layout(address));
     let mut conn = cluster.node(3).connect();
     let counters: usize = counting.into_iter().map(|counting| counting.end(&mut conn)).sum();
@@ -347,6 +352,7 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
 /// Taken while clients count up keys in several shards, each brought back, with kills between them.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn snapshots_of_several_shards_are_of_one_moment() {
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("memory", "512mb").set("shards", "4");
@@ -417,6 +423,7 @@ fn snapshots_of_several_shards_are_of_one_moment() {
 
 // Promise: consistency.md#over-several-shards
 #[test]
+#[ignore = "slow"]
 fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -452,7 +459,7 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
         let mut others =
             nodes.filter_map(|node| node["node"].as_str()).filter(|node| *node != from);
         let (to, number) = (others.next().expect("another"), shard["shard"].to_string());
-        insist(address, &["CAIRN.CLUSTER", "MOVE", &number, &from, to]);
+        call_ok(address, &["CAIRN.CLUSTER", "MOVE", &number, &from, to]);
         let has_moved = || {
             let now = layout(address);
             let shard = &now["shards"][1 + round % 4];
@@ -470,6 +477,7 @@ fn nobody_waits_long_for_a_shard_whose_only_replica_moves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
     let ((_here, source), (_there, target)) = (lone_node(), lone_node());
     let (address, port) = (source.address(), target.address().port());
@@ -490,7 +498,7 @@ fn keys_migrate_with_their_deadlines_while_they_move_between_shards() {
         for client in 0..3 {
             scope.spawn(move || migrate(client, is_spread));
         }
-        insist(address, &["CAIRN.CLUSTER", "SHARDS", "6"]);
+        call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "6"]);
         await_spread(address, 6, PATIENCE);
         is_spread.store(true, Ordering::Relaxed);
     });
@@ -508,7 +516,7 @@ fn a_migration_that_shards_overtake_ends_and_spares_the_keys_of_its_target() {
     from.queue(&migrate.split(' ').collect::<Vec<_>>());
     from.flush().expect("sent");
     assert!(eventually(PATIENCE, || said(&mut to, "CLIENT LIST").matches("laddr=").count() > 1));
-    insist(source.address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    call_ok(source.address(), &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_spread(source.address(), 3, PATIENCE);
     check(&mut to, &[("CLIENT UNPAUSE", "OK")]);
     let reply = from.receive().expect("answered").text();

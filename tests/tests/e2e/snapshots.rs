@@ -242,18 +242,21 @@ fn sound(node: Node, scratch: Scratch) {
 /// Random histories with kill -9 between and during the operations.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn history_survives_kills_on_memory() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::Memory, 8, seed));
 }
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn history_survives_kills_on_a_file() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::File, 4, seed));
 }
 
 /// Each command is the last that was acknowledged before a kill: none of it is lost.
 #[test]
+#[ignore = "slow"]
 fn the_last_word_before_a_kill_counts() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);

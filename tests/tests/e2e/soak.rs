@@ -13,6 +13,7 @@ use cairn_tests::soak::writer::{Orders, Writer};
 /// For as long as you like: `cargo bench -p cairn-tests --bench soak`.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
     for seed in seeds(1) {
         eprintln!("soak: seed {seed} (CAIRN_SEED={seed} repeats its choices)");
@@ -24,6 +25,7 @@ fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
 
 /// One writer's keys, then one change behind its back: each kind of change is noticed.
 #[test]
+#[ignore = "slow"]
 fn what_the_model_does_not_hold_is_noticed() {
     let (_scratch, node) = lone_node();
     let (writer, orders) = (Writer::new(0, 1), Orders::default());

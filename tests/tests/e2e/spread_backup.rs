@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_store::layout::backup::moment;
 use cairn_store::{PoolOptions, Store};
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, insist, layout, open};
+use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout, open};
 use cairn_tests::moment::{Writers, assert_one_moment_over_shards};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::ports::{self, PEERS_ABOVE};
@@ -40,7 +40,7 @@ fn spread_cluster(scratch: &Scratch) -> Cluster {
 
 /// How many snapshots each shard holds, those that no client is shown among them.
 fn snapshots(address: SocketAddr) -> u64 {
-    insist(address, &["CAIRN.SNAPSHOT", "INFO"]).items()[1].int().expect("a number").unsigned_abs()
+    call_ok(address, &["CAIRN.SNAPSHOT", "INFO"]).items()[1].int().expect("a number").unsigned_abs()
 }
 
 /// Some keys of each kind, in several databases, and what concerns no key.
@@ -97,12 +97,13 @@ fn assert_some(address: SocketAddr) {
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_of_shards_on_several_nodes_is_one_moment_of_every_key() {
     let (scratch, files) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let cluster = spread_cluster(&scratch);
     let address = cluster.node(0).address();
     add_some(address);
-    insist(address, &["CAIRN.SNAPSHOT", "CREATE", "early"]);
+    call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "early"]);
     // So many that some write at any moment: shards that did not hold them would not agree on one.
     let writers = Writers::start_over_shards(&cluster.addresses().repeat(3));
     let mut taken = Vec::new();
@@ -164,6 +165,7 @@ fn shards_of_the_fourth_engine_open_whole_and_take_fenced_operations() {
 
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn what_is_damaged_or_cut_of_several_shards_becomes_no_node() {
     let scratch = Scratch::new(Medium::Memory);
     let node = spread_node(&scratch.path().join("here"), "4");
@@ -196,6 +198,7 @@ fn spread_node(dir: &std::path::Path, shards: &str) -> Node {
 /// Whether it is asked for before, while or after keys move.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
     let (scratch, files) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let node = NodeOptions::new(scratch.path()).set("memory", "512mb").start();
@@ -206,7 +209,7 @@ fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
     for shards in [3, 6, 9] {
         let spreading = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(150));
-            insist(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+            call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
             await_spread(address, shards, PATIENCE);
         });
         let before = taken.len();
@@ -234,6 +237,7 @@ fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
 /// Whoever goes away in the middle leaves nothing that holds room, or keeps the next one waiting.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_whose_taker_dies_leaves_nothing_behind() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = spread_cluster(&scratch);
@@ -272,6 +276,7 @@ fn a_backup_whose_taker_dies_leaves_nothing_behind() {
 /// A node keeps a replica for as long as a backup is taken of it, though its shard has gone to another.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn a_backup_goes_on_when_the_shards_it_is_taken_of_move() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = spread_cluster(&scratch);
@@ -285,7 +290,7 @@ fn a_backup_goes_on_when_the_shards_it_is_taken_of_move() {
     for shard in before["shards"].as_array().expect("shards").iter().skip(1) {
         let from = shard["nodes"][0].as_str().expect("a node");
         let to = nodes.iter().find(|node| **node != from).expect("another");
-        insist(address, &["CAIRN.CLUSTER", "MOVE", &shard["shard"].to_string(), from, to]);
+        call_ok(address, &["CAIRN.CLUSTER", "MOVE", &shard["shard"].to_string(), from, to]);
     }
     let has_moved = || {
         let now = layout(address);
@@ -322,6 +327,7 @@ fn take(taker: &mut Conn) -> Vec<u8> {
 
 /// A follower may not know yet that the data have just been spread, or are about to be.
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_is_asked_as_the_data_are_spread_has_all_of_them() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -345,6 +351,7 @@ fn id(node: &serde_json::Value) -> Option<&str> {
 /// As if the node had died that was to drop the moment of a backup.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
+#[ignore = "slow"]
 fn the_moment_of_a_backup_that_did_not_begin_goes_by_itself() {
     let scratch = Scratch::new(Medium::Memory);
     let node = spread_node(scratch.path(), "2");
@@ -366,7 +373,7 @@ fn the_moment_of_a_backup_that_did_not_begin_goes_by_itself() {
     let node = options.start();
     let held = || layout(node.address())["shards"].clone();
     assert!(eventually(Duration::from_secs(20), || snapshots(node.address()) == 1), "{:#}", held());
-    let left = insist(node.address(), &["CAIRN.SNAPSHOT", "LIST"]);
+    let left = call_ok(node.address(), &["CAIRN.SNAPSHOT", "LIST"]);
     assert_eq!(left.items()[0].items()[1].text(), "wanted");
 }
 
@@ -399,6 +406,7 @@ fn grow(scratch: &Scratch, first: &Node, peer_port: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_begins_with_what_is_restored_or_was_a_lone_nodes() {
     let scratch = Scratch::new(Medium::Memory);
     let here = spread_node(&scratch.path().join("here"), "3");

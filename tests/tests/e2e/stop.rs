@@ -12,6 +12,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn after_sigterm_a_start_replays_nothing_and_has_everything() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -106,6 +107,7 @@ fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Du
 
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn nobody_who_takes_nothing_holds_up_a_stop() {
     let long = "x".repeat(1 << 20);
     let publish = |node: &Node| {
@@ -125,6 +127,7 @@ fn nobody_who_takes_nothing_holds_up_a_stop() {
 
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn nothing_that_may_never_be_answered_holds_up_a_stop() {
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = silent.local_addr().expect("an address").port().to_string();
@@ -139,6 +142,7 @@ fn nothing_that_may_never_be_answered_holds_up_a_stop() {
 
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn who_takes_a_long_reply_during_a_stop_gets_all_of_it() {
     let scratch = Scratch::new(Medium::Memory);
     for (bytes, a_second) in [(30_000_000, 15_000_000), (5_000_000, 1_000_000)] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_needs::needs;
 use cairn_store::media::{self, medium_in};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
@@ -101,6 +101,7 @@ fn faults_during(node: &Node, work: impl FnOnce()) -> u64 {
 
 #[needs(disk)]
 #[test]
+#[ignore = "slow"]
 fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
     let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "0").start();
@@ -110,7 +111,7 @@ fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
         assert!(faults > LOOKED_UP / 2, "only {faults} faults while the pool fits");
     }
     assert_eq!(
-        insist(node.address(), &["CONFIG", "SET", "page-cache", LITTLE_MEMORY]).text(),
+        call_ok(node.address(), &["CONFIG", "SET", "page-cache", LITTLE_MEMORY]).text(),
         "OK"
     );
     assert!(node.comes_to_log(SAYS_SO), "{}", node.log());
@@ -122,6 +123,7 @@ fn cold_rows_are_fetched_together_once_the_pool_does_not_fit() {
 
 #[needs(disk)]
 #[test]
+#[ignore = "slow"]
 fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
     let scratch = on_a_disk();
     let mut cluster = Cluster::start(scratch.path());
@@ -136,13 +138,14 @@ fn a_leader_fetches_together_for_the_clients_of_other_nodes() {
     let at = cluster.leader();
     let (leader, follower) = (cluster.node(at), cluster.node((at + 1) % 3));
     assert!(leader.comes_to_log(SAYS_SO), "{}", leader.log());
-    assert_eq!(insist(follower.address(), &["HLEN", "table"]).int(), Some(ROWS as i64));
+    assert_eq!(call_ok(follower.address(), &["HLEN", "table"]).int(), Some(ROWS as i64));
     let faults = faults_during(leader, || look_up_fields(&mut follower.connect(), 0));
     assert!(faults < LOOKED_UP / 4, "{faults} faults");
 }
 
 #[needs(disk)]
 #[test]
+#[ignore = "slow"]
 fn scrubbing_leaves_in_memory_what_was_there_and_no_more() {
     let scratch = on_a_disk();
     let node = loaded(&scratch).set("scrub-rate", "40").set("page-cache", LITTLE_MEMORY).start();
@@ -150,7 +153,7 @@ fn scrubbing_leaves_in_memory_what_was_there_and_no_more() {
     look_up_fields(&mut conn, 0);
     let is_through = || node.info("scrub_passes") != "0";
     assert!(process::eventually(Duration::from_secs(60), is_through));
-    assert_eq!(insist(node.address(), &["CONFIG", "SET", "page-cache", "auto"]).text(), "OK");
+    assert_eq!(call_ok(node.address(), &["CONFIG", "SET", "page-cache", "auto"]).text(), "OK");
     // The node looks at its memory once a second. After that each page that is missing is a fault.
     std::thread::sleep(Duration::from_millis(1500));
     let [hot, cold] =

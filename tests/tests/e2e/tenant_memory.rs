@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_protocol::command::{Flags, TABLE};
 use cairn_tests::artifacts::put;
-use cairn_tests::cluster::{Cluster, await_spread, insist};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok};
 use cairn_tests::local::Local;
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process::eventually;
@@ -98,6 +98,7 @@ fn snapshots_count_for_a_tenant_and_not_for_a_home() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_that_is_rewritten_under_a_snapshot_counts_twice_at_most() {
     let (_scratch, node) = lone_node();
     let a = &mut tenant(&node, "a", "MAXMEMORY 1mb");
@@ -125,6 +126,7 @@ fn a_fork_takes_no_transaction_past_the_limit() {
 
 // Promise: tenants.md#memory
 #[test]
+#[ignore = "slow"]
 fn artifacts_and_their_drafts_count() {
     let (_scratch, node) = lone_node();
     let op = &mut node.connect();
@@ -183,6 +185,7 @@ const TRIED_APART: &str =
 
 // Promise: databases.md#a-limit
 #[test]
+#[ignore = "slow"]
 fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
     let lists = GROWING.iter().map(|row| row.0).chain([HARMLESS, TRIED_APART]);
     let known: Vec<_> = lists.flat_map(str::split_whitespace).collect();
@@ -206,6 +209,7 @@ fn no_write_that_a_full_family_executes_goes_far_past_its_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nor_do_keys_that_come_from_a_snapshot_or_a_branch() {
     let (_scratch, node) = lone_node();
     for conn in &mut tenant_and_home(&node) {
@@ -246,6 +250,7 @@ fn a_worker_empties_a_full_queue() {
 
 // Promise: databases.md#forgetting
 #[test]
+#[ignore = "slow"]
 fn rules_outlast_forget_and_a_deadline() {
     let (_scratch, node) = lone_node();
     let (op, rules) = (&mut node.connect(), "KEEP 2 BRANCHES 3");
@@ -276,6 +281,7 @@ fn rules_outlast_forget_and_a_deadline() {
 
 // Promise: tenants.md#a-full-node
 #[test]
+#[ignore = "slow"]
 fn a_full_node_evicts_from_the_largest_tenant() {
     let (_scratch, node) = lone_node();
     let op = &mut node.connect();
@@ -299,6 +305,7 @@ fn a_full_node_evicts_from_the_largest_tenant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
     let (_scratch, node) = lone_node();
     let a = &mut tenant(&node, "a", "MAXMEMORY 1mb POLICY allkeys-lru");
@@ -313,6 +320,7 @@ fn a_tenant_evicts_unless_its_snapshots_hold_half_its_limit() {
 
 // Promise: tenants.md#backups
 #[test]
+#[ignore = "slow"]
 fn the_account_holds_after_a_restart_and_a_restore() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("first")).start();
@@ -329,6 +337,7 @@ fn the_account_holds_after_a_restart_and_a_restore() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn and_after_a_failover_and_a_move() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -343,7 +352,7 @@ fn and_after_a_failover_and_a_move() {
     cluster.kill9(leader);
     assert_history_counts(first);
     cluster.up(leader);
-    insist(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_spread(address, 3, Duration::from_secs(60));
     others.iter_mut().for_each(assert_history_counts);
     assert!((600_000..700_000).contains(&held(files)));

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use cairn_tests::cluster::{Cluster, await_spread, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process::eventually;
 use cairn_tests::resp::{Conn, ask};
@@ -28,7 +28,7 @@ impl Tenant {
         let line = format!("CAIRN.TENANT CREATE {name} CPU 0 TIMELIMIT 0 {limits}");
         let mut token = None;
         assert!(eventually(PATIENCE, || {
-            let made = insist(at, &line.split_whitespace().collect::<Vec<_>>());
+            let made = call_ok(at, &line.split_whitespace().collect::<Vec<_>>());
             token = made.field("token").map(|token| token.text());
             token.is_some()
         }));
@@ -112,6 +112,7 @@ fn nobody_else_sees_or_changes_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves() {
     let (_scratch, node) = lone_node();
     let operator = &mut node.connect();
@@ -142,6 +143,7 @@ fn tenants_and_homes_keep_their_settings_and_their_running_scripts_to_themselves
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_count_under_the_limit_and_are_never_evicted() {
     let (_scratch, node) = lone_node();
     let padding = "x".repeat(20_000);
@@ -182,6 +184,7 @@ fn they_count_under_the_limit_and_are_never_evicted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_outlive_all_but_their_tenant() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(&scratch.path().join("first")).start();
@@ -219,6 +222,7 @@ fn they_outlive_all_but_their_tenant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_move_with_their_slot_and_are_there_after_a_failover() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -227,7 +231,7 @@ fn they_move_with_their_slot_and_are_there_after_a_failover() {
         let tenant = Tenant::new(addresses[0], name, "");
         (load(&mut tenant.at(addresses[1]), name), tenant)
     });
-    insist(addresses[0], &["CAIRN.CLUSTER", "SHARDS", "3"]);
+    call_ok(addresses[0], &["CAIRN.CLUSTER", "SHARDS", "3"]);
     await_spread(addresses[0], 3, PATIENCE);
     for (_, tenant) in &tenants {
         let conn = &mut tenant.at(addresses[0]);
@@ -262,6 +266,7 @@ fn a_script_can_neither_forge_nor_flood_the_log() {
 
 // Promise: databases.md#homes
 #[test]
+#[ignore = "slow"]
 fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
     let (_scratch, node) = lone_node();
     let bound = |db: u64| {
@@ -287,6 +292,7 @@ fn a_bound_user_sees_and_ends_only_the_scripts_of_its_databases() {
 
 // Promise: tenants.md#backups
 #[test]
+#[ignore = "slow"]
 fn an_export_has_the_keys_and_functions_of_each_tenant() {
     let ((scratch, node), (_other, target)) = (lone_node(), lone_node());
     let a = &mut tenant(&node, "a", "");

@@ -73,6 +73,7 @@ fn cut_off_long_work(a: &mut Conn) {
 
 // Promise: tenants.md#time
 #[test]
+#[ignore = "slow"]
 fn long_work_is_undone_and_refused() {
     let (_scratch, node) = lone_node();
     let a = &mut tenant(&node, "a", "TIMELIMIT 30");
@@ -98,6 +99,7 @@ fn long_work_is_undone_and_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_decides_and_the_clients_node_learns_the_time() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -113,6 +115,7 @@ fn the_leader_decides_and_the_clients_node_learns_the_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_reply_is_far_longer_than_the_memory_limit() {
     let (_scratch, node) = lone_node();
     let (a, value) = (&mut tenant(&node, "a", "MAXMEMORY 2mb"), "v".repeat(200_000));
@@ -139,6 +142,7 @@ fn no_reply_is_far_longer_than_the_memory_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
     let (_scratch, node) = lone_node();
     let (a, b) = (Tenant::new(node.address(), "a", "TIMELIMIT 300"), &mut tenant(&node, "b", ""));
@@ -153,6 +157,7 @@ fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn readers_go_on_beside_a_long_write_and_the_operator_is_told_whose_it_is() {
     let scratch = Scratch::new(Medium::Memory);
     for (user, named) in [("a", "ZINTERSTORE of tenant a"), ("", "ZINTERSTORE in database 0")] {
@@ -198,6 +203,7 @@ fn the_compiler_is_cut_off_too() {
 
 /// Each of these takes many times the limit.
 #[test]
+#[ignore = "slow"]
 fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
     let (_scratch, node) = lone_node();
     let a = &mut tenant(&node, "a", "");
@@ -245,6 +251,7 @@ fn so_are_bits_digests_payloads_merges_searches_and_the_upkeep_of_indexes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_script_of_a_pipeline_has_the_whole_limit() {
     let (_scratch, node) = lone_node();
     let a = &mut tenant(&node, "a", "TIMELIMIT 300");
@@ -254,6 +261,7 @@ fn each_script_of_a_pipeline_has_the_whole_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_waiting_scripts_of_a_suspended_or_deleted_tenant_are_not_executed() {
     let (_scratch, node) = lone_node();
     let op = &mut node.connect();
@@ -271,6 +279,7 @@ fn the_waiting_scripts_of_a_suspended_or_deleted_tenant_are_not_executed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_scripts_of_many_connections_are_each_executed_once() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -285,6 +294,7 @@ fn long_scripts_of_many_connections_are_each_executed_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_waiting_clients_are_served_though_a_few_at_a_time() {
     let (_scratch, node) = lone_node();
     let (a, long) = (Tenant::new(node.address(), "a", ""), "v".repeat(900_000));

@@ -2,7 +2,7 @@
 
 use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, TABLE};
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::node::{Node, lone_node};
 use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
@@ -203,16 +203,18 @@ fn walk(node: &Node, rounds: usize) {
 
 // Promise: tenants.md#a-server-of-its-own
 #[test]
+#[ignore = "slow"]
 fn no_command_sees_changes_or_reaches_another_tenant() {
     let (_scratch, node) = lone_node();
     walk(&node, 6);
 }
 
 #[test]
+#[ignore = "slow"]
 fn nor_does_any_over_shards() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 2, 3, "1");
-    insist(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     walk(cluster.node(0), 1);
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::http;
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process::eventually;
@@ -182,10 +182,11 @@ fn a_tenant_has_its_own_channels_events_and_tracking() {
 
 // Promise: tenants.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn so_it_is_at_nodes_without_its_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
-    insist(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     for at in 0..3 {
         // They are new each time, since a message of the round before may still be on its way.
         let both = two_tenants(cluster.node(0));
@@ -201,10 +202,11 @@ fn so_it_is_at_nodes_without_its_shard() {
 
 // Promise: tenants.md#in-a-cluster
 #[test]
+#[ignore = "slow"]
 fn every_node_goes_by_a_change_once_it_is_answered() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
-    insist(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
+    call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     let script = "EVAL return(redis.call('INCR','n')) 0";
     for n in 0..9 {
         let (op, node) = (&mut cluster.node(n % 3).connect(), cluster.node(n / 3));
@@ -327,6 +329,7 @@ fn no_crowd_locks_the_operator_out() {
 
 // Promise: tenants.md#memory
 #[test]
+#[ignore = "slow"]
 fn connections_keep_no_more_than_the_limit() {
     let (_scratch, node) = lone_node();
     let ([a, b], op) = (two_tenants(&node), &mut node.connect());
@@ -381,6 +384,7 @@ fn maxmemory_clients_closes_the_largest() {
 
 // Promise: tenants.md#time
 #[test]
+#[ignore = "slow"]
 fn a_tenant_above_its_rates_waits_and_its_account_says_so() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("http-port", "0").start();

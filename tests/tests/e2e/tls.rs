@@ -148,6 +148,7 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
 
 #[needs(redis_tools)]
 #[test]
+#[ignore = "slow"]
 fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself() {
     let cli = tools::program("redis-cli");
     for version in ["TLSv1.2", "TLSv1.3"] {
@@ -194,6 +195,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_values_cross_in_pipelines_that_are_sent_before_any_reply_is_read() {
     let tls = TlsNode::start(&[("tls-auth-clients", "no")]);
     let mut conn = tls.connect(None);
@@ -288,6 +290,7 @@ fn a_new_certificate_is_shown_to_new_clients_and_a_broken_one_to_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_thousand_handshakes_that_are_not_gone_on_with_keep_nobody_out() {
     let tls = TlsNode::start(&[("tls-auth-clients", "no")]);
     let mut idle = Vec::new();

@@ -143,6 +143,7 @@ fn take_out_of_index(pool: &Path, key: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sound_directory_is_clean_and_stays_as_it_is() {
     let scratch = filled();
     let dir = scratch.path();
@@ -192,6 +193,7 @@ fn a_damaged_superblock_is_mended_by_the_next_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_in_a_value_is_found_by_a_deep_check() {
     let scratch = filled();
     let pool = scratch.path().join("shard-0.pool");
@@ -317,6 +319,7 @@ fn segment_with(dir: &Path, needle: &[u8]) -> PathBuf {
 /// A log that a start refuses: what can be kept is shown first, and kept when that is asked for.
 // Promise: failures.md#at-a-start
 #[test]
+#[ignore = "slow"]
 fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();
@@ -382,6 +385,7 @@ fn fill_with(node: &Node, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_pool_of_a_directory_is_looked_at() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();
@@ -405,6 +409,7 @@ fn every_pool_of_a_directory_is_looked_at() {
 /// What lies behind the damage and is of another shard is kept.
 // Promise: failures.md#at-a-start
 #[test]
+#[ignore = "slow"]
 fn a_damaged_log_of_several_shards_is_repaired_shard_by_shard() {
     let scratch = Scratch::new(Medium::Memory);
     let dir = scratch.path();

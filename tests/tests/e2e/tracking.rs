@@ -127,6 +127,7 @@ const STEPS: &[&str] = &[
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn clients_are_told_what_to_forget_as_by_redis() {
     let oracle = Peer::oracle();
     let (_scratch, node) = lone_node();
@@ -147,6 +148,7 @@ fn forgotten(conn: &mut Conn) -> Option<Vec<String>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("tracking-table-max-keys", "3").start();
@@ -193,6 +195,7 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
 /// kept when all is quiet is the last one.
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn no_change_is_missed_through_a_node_that_does_not_lead() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::start(scratch.path());
@@ -319,6 +322,7 @@ fn a_pause_has_clients_wait_and_ends_when_told() {
 
 /// Commands as Redis 8.8 has them wait, or not, while writes are paused.
 #[test]
+#[ignore = "slow"]
 fn a_pause_of_writes_holds_up_whatever_may_write() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
@@ -385,6 +389,7 @@ fn told_by_now(conn: &mut Conn) -> Vec<String> {
 /// Who has heard of a write by another way, and then asks for anything, must not go on with what it keeps.
 // Promise: consistency.md#messages
 #[test]
+#[ignore = "slow"]
 fn the_news_of_a_change_comes_before_the_next_reply() {
     let (_scratch, node) = lone_node();
     let mut writer = node.connect();

@@ -28,6 +28,7 @@ fn increment(conn: &mut Conn, key: &str) -> u64 {
 /// Without EXEC's look at the writes that are on their way this test goes red.
 // Promise: consistency.md#transactions-and-watch
 #[test]
+#[ignore = "slow"]
 fn no_increment_under_watch_is_lost() {
     const CLIENTS: u64 = 4;
     const EACH: u64 = 150;
@@ -91,6 +92,7 @@ fn observe(address: SocketAddr, stop: &AtomicBool, protocol: u8) {
 
 // Promise: consistency.md#transactions-and-watch
 #[test]
+#[ignore = "slow"]
 fn nobody_sees_half_a_transaction_and_none_is_lost() {
     for medium in Medium::ALL {
         let scratch = Scratch::new(medium);
@@ -169,6 +171,7 @@ fn a_client_that_goes_takes_its_watches_along() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_replies_behind_a_write_come_in_order_and_are_not_gathered() {
     const READS: usize = 100;
     let (_scratch, node) = lone_node();

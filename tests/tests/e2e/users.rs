@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, insist, open};
+use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::http;
 use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::process::eventually;
@@ -127,7 +127,7 @@ fn users_outlive_restarts_and_rollbacks() {
         ],
     );
     let users =
-        |address| insist(address, &["ACL", "USERS"]).items().iter().map(|u| u.text()).collect();
+        |address| call_ok(address, &["ACL", "USERS"]).items().iter().map(|u| u.text()).collect();
     let wanted = ["default".to_owned(), "stays".to_owned()];
     let is_so =
         |address| -> bool { Vec::<String>::from_iter::<Vec<String>>(users(address)) == wanted };
@@ -155,6 +155,7 @@ fn users_outlive_restarts_and_rollbacks() {
 /// Nobody who was locked out before a rollback has a moment to come back in, nor has what is changed right behind it.
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn a_rollback_brings_nobody_back() {
     for round in 0..5 {
         let (_scratch, node) = lone_node();
@@ -278,14 +279,15 @@ fn users_come_from_a_file_and_go_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_agrees_on_its_users() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
     let leader = cluster.leader();
     let follower = addresses[(leader + 1) % 3];
-    insist(addresses[leader], &["SET", "other", "x"]);
-    insist(follower, &["ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all"]);
+    call_ok(addresses[leader], &["SET", "other", "x"]);
+    call_ok(follower, &["ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all"]);
     // At once where it was said, and soon everywhere.
     let mut app = logged_in(follower, "app", "pw");
     let get = "return redis.pcall('get', ARGV[1])";
@@ -297,7 +299,7 @@ fn a_cluster_agrees_on_its_users() {
     };
     assert!(eventually(PATIENCE, || addresses.iter().all(|address| logs_in(*address))));
     cluster.kill9(leader);
-    insist(follower, &["ACL", "DELUSER", "app"]);
+    call_ok(follower, &["ACL", "DELUSER", "app"]);
     assert!(eventually(PATIENCE, || app.call(&["PING"]).is_err()));
     cluster.up(leader);
     assert!(eventually(PATIENCE, || !logs_in(addresses[leader])));
@@ -323,6 +325,7 @@ fn first_answers(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
 /// A member that comes back, and one that joins, let nobody in by rules that do not hold.
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn a_member_knows_its_users_before_it_lets_anybody_in() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -331,9 +334,9 @@ fn a_member_knows_its_users_before_it_lets_anybody_in() {
     let addresses = cluster.addresses();
     let late = (cluster.leader() + 1) % 3;
     let told = addresses[(late + 1) % 3];
-    insist(told, &["SET", "k", "v"]);
-    insist(told, &["ACL", "SETUSER", "tom", "on", ">pw", "~*", "+@all"]);
-    insist(told, &["ACL", "SETUSER", "admin", "on", ">pw", "~*", "&*", "+@all"]);
+    call_ok(told, &["SET", "k", "v"]);
+    call_ok(told, &["ACL", "SETUSER", "tom", "on", ">pw", "~*", "+@all"]);
+    call_ok(told, &["ACL", "SETUSER", "admin", "on", ">pw", "~*", "&*", "+@all"]);
     let mut admin = logged_in(told, "admin", "pw");
     check(&mut admin, &[("ACL SETUSER default resetpass >old", "OK")]);
     for has_disk in [true, false] {
@@ -356,23 +359,24 @@ fn a_member_knows_its_users_before_it_lets_anybody_in() {
 /// One that finds no leader goes by what it knows, until it hears better.
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn a_member_without_a_leader_goes_by_what_it_knows_and_closes_whom_it_let_in() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
     let addresses = cluster.addresses();
     let leader = cluster.leader();
     let (late, told) = ((leader + 1) % 3, addresses[leader]);
-    insist(told, &["SET", "k", "v"]);
+    call_ok(told, &["SET", "k", "v"]);
     for name in ["tom", "ann"] {
-        insist(told, &["ACL", "SETUSER", name, "on", ">pw", "~*", "+@all"]);
+        call_ok(told, &["ACL", "SETUSER", name, "on", ">pw", "~*", "+@all"]);
     }
     let knows = || {
-        let users = insist(addresses[late], &["ACL", "USERS"]);
+        let users = call_ok(addresses[late], &["ACL", "USERS"]);
         users.items().len() == 3
     };
     assert!(eventually(PATIENCE, knows));
     cluster.stop(late);
-    insist(told, &["ACL", "SETUSER", "tom", "resetpass", ">new"]);
+    call_ok(told, &["ACL", "SETUSER", "tom", "resetpass", ">new"]);
     let others: Vec<usize> = (0..3).filter(|at| *at != late).collect();
     others.iter().for_each(|at| cluster.kill9(*at));
     cluster.up(late);

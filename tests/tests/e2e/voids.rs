@@ -9,8 +9,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_tests::cluster::{Cluster, await_spread, blocked, insist, open};
+use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
 use cairn_tests::node::{Node, NodeOptions, binary};
+use cairn_tests::node_log::Fault;
 use cairn_tests::process::{self, eventually, setting};
 use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::rng::{Rng, seeds};
@@ -20,7 +21,29 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const FAILED: &str = "ERR the command failed inside the server";
 
 fn trapped(options: NodeOptions) -> NodeOptions {
+    let options = options.expecting(Fault::Panic).expecting(Fault::AbortedOperation);
     options.env("TEST_CAIRN_PANIC_AT", "poison")
+}
+
+/// Causes a panic and an aborted operation in a node whose test expects only one of them.
+fn fail_a_command(expected: Fault) {
+    let scratch = Scratch::new(Medium::Memory);
+    let options = NodeOptions::new(scratch.path()).env("TEST_CAIRN_PANIC_AT", "poison");
+    let node = options.expecting(expected).start();
+    assert!(has_failed(&node.connect().call(&["SET", "k", "poison"]).expect("answered")));
+    node.stop();
+}
+
+#[test]
+#[should_panic(expected = "unexpected Panic")]
+fn a_panic_in_a_node_fails_its_test() {
+    fail_a_command(Fault::AbortedOperation);
+}
+
+#[test]
+#[should_panic(expected = "unexpected AbortedOperation")]
+fn an_aborted_operation_fails_its_test() {
+    fail_a_command(Fault::Panic);
 }
 
 /// Three nodes, of which those in `panicking` have the bug.
@@ -64,7 +87,7 @@ fn texts(reply: &Reply) -> Vec<String> {
 
 fn await_equal(cluster: &Cluster) {
     let digests = || -> Vec<String> {
-        cluster.addresses().into_iter().map(|at| insist(at, &["DEBUG", "DIGEST"]).text()).collect()
+        cluster.addresses().into_iter().map(|at| call_ok(at, &["DEBUG", "DIGEST"]).text()).collect()
     };
     let are_equal = || digests().windows(2).all(|pair| pair[0] == pair[1]);
     assert!(eventually(PATIENCE, are_equal), "{:?}", digests());
@@ -106,11 +129,12 @@ fn panic_in_every_way(address: SocketAddr) {
     assert!(has_failed(&conn.call(&words("RPUSH queue poison")).expect("answered")));
     check(&mut conn, &[("RPUSH queue job", "1")]);
     assert_eq!(texts(&waiting.receive().expect("answered")), ["queue", "job"]);
-    assert_eq!(texts(&insist(address, &words("LRANGE l 0 -1"))), ["a", "b"]);
+    assert_eq!(texts(&call_ok(address, &words("LRANGE l 0 -1"))), ["a", "b"]);
 }
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_panic_costs_one_error_on_a_lone_node_and_is_skipped_after_a_restart() {
     for medium in [Medium::Memory, Medium::File] {
         let scratch = Scratch::new(medium);
@@ -119,11 +143,11 @@ fn a_panic_costs_one_error_on_a_lone_node_and_is_skipped_after_a_restart() {
         assert!(node.comes_to_log("is void: cannot execute 'rpush'"), "{}", node.log());
         assert_eq!(node.info("voided_operations"), "6");
         assert!(node.info("last_voided").contains("'rpush'"));
-        let digest = insist(node.address(), &["DEBUG", "DIGEST"]).text();
+        let digest = call_ok(node.address(), &["DEBUG", "DIGEST"]).text();
         node.kill9();
         // A build without the bug skips the same operations.
         let node = NodeOptions::new(scratch.path()).start();
-        assert_eq!(insist(node.address(), &["DEBUG", "DIGEST"]).text(), digest);
+        assert_eq!(call_ok(node.address(), &["DEBUG", "DIGEST"]).text(), digest);
         node.stop();
         assert!(run(&["check", "--deep"], scratch.path()).0);
     }
@@ -131,6 +155,7 @@ fn a_panic_costs_one_error_on_a_lone_node_and_is_skipped_after_a_restart() {
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_panic_costs_one_error_in_a_cluster() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = cluster(scratch.path(), &[0, 1, 2], 1);
@@ -147,6 +172,7 @@ fn run(command: &[&str], dir: &Path) -> (bool, String) {
 /// As a build leaves it that has died of the panic: the entry is in the log, and nothing says that it is void.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_directory_opens_whose_log_holds_a_panic() {
     let scratch = Scratch::new(Medium::File);
     let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
@@ -156,7 +182,7 @@ fn a_directory_opens_whose_log_holds_a_panic() {
     let mut options = trapped(options);
     for _ in 0..2 {
         let node = options.start();
-        assert_eq!(texts(&insist(node.address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+        assert_eq!(texts(&call_ok(node.address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
         options = node.kill9();
     }
 }
@@ -164,6 +190,7 @@ fn a_directory_opens_whose_log_holds_a_panic() {
 /// Here a run has applied the operation before, so it may have been acknowledged.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn only_an_operator_gives_up_what_a_lone_node_has_applied_before() {
     let scratch = Scratch::new(Medium::File);
     let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
@@ -206,6 +233,7 @@ fn outgrow_the_pool(address: SocketAddr, (db, limit): (u32, &str), tags: Vec<Str
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_transaction_that_outgrows_the_pool_is_refused_whole() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -227,12 +255,13 @@ fn have_lead(cluster: &mut Cluster, at: usize) {
         cluster.stop(leader);
         cluster.leader();
         cluster.up(leader);
-        insist(cluster.node(leader).address(), &words("SET probe 1"));
+        call_ok(cluster.node(leader).address(), &words("SET probe 1"));
     }
 }
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_member_that_fails_alone_takes_the_pool_of_another() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = cluster(scratch.path(), &[0], 1);
@@ -243,9 +272,9 @@ fn a_member_that_fails_alone_takes_the_pool_of_another() {
         let reply =
             open(other, PATIENCE).and_then(|mut conn| conn.call(&["RPUSH", &key, "poison"]));
         assert!(reply.as_ref().map_or(leader == 0, |reply| reply.int() == Some(1)), "{reply:?}");
-        insist(other, &["RPUSH", &key, "next"]);
+        call_ok(other, &["RPUSH", &key, "next"]);
         await_equal(&cluster);
-        assert_eq!(insist(other, &["LINDEX", &key, "0"]).text(), "poison");
+        assert_eq!(call_ok(other, &["LINDEX", &key, "0"]).text(), "poison");
         assert!(cluster.node(0).comes_to_log("its pool is taken"));
     }
     cluster.assert_equal();
@@ -258,7 +287,7 @@ fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
     let options: Vec<_> = (0..3).map(|at| cluster.options(at)).collect();
     let mut cluster = cluster.started();
     have_lead(&mut cluster, 0);
-    insist(cluster.node(0).address(), &words("RPUSH l a"));
+    call_ok(cluster.node(0).address(), &words("RPUSH l a"));
     check(&mut cluster.node(0).connect(), &[("RPUSH l poison", "2")]);
     // The others get the bug with their next start.
     drop(cluster);
@@ -276,27 +305,32 @@ fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn a_write_that_a_dead_leader_has_acknowledged_is_not_void() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = stuck_behind_a_dead_leader(scratch.path());
     cluster.up(0);
     await_equal(&cluster);
-    assert_eq!(texts(&insist(cluster.node(1).address(), &words("LRANGE l 0 -1"))), ["a", "poison"]);
+    assert_eq!(
+        texts(&call_ok(cluster.node(1).address(), &words("LRANGE l 0 -1"))),
+        ["a", "poison"]
+    );
 }
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn an_operator_gets_a_cluster_past_an_operation() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = stuck_behind_a_dead_leader(scratch.path());
     let dir = cluster.options(1).dir().to_owned();
     assert!(eventually(PATIENCE, || run(&["repair"], &dir).1.contains("is stuck")));
     assert!(run(&["repair", "--accept-loss"], &dir).0);
-    insist(cluster.node(2).address(), &words("RPUSH l b"));
+    call_ok(cluster.node(2).address(), &words("RPUSH l b"));
     // It has executed the void operation, and is set right.
     cluster.up(0);
     await_equal(&cluster);
-    assert_eq!(texts(&insist(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+    assert_eq!(texts(&call_ok(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
 }
 
 /// Pushes numbers onto a list of its own, with poison between them. Returns those that were acknowledged.
@@ -370,7 +404,7 @@ fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
         clients.into_iter().map(|client| client.join().expect("each reply is right")).collect()
     });
     for (key, acknowledged) in keys.iter().zip(&acknowledged) {
-        let held = texts(&insist(addresses[0], &["LRANGE", key, "0", "-1"]));
+        let held = texts(&call_ok(addresses[0], &["LRANGE", key, "0", "-1"]));
         let mut held: Vec<u64> =
             held.iter().map(|value| value.parse().expect("no poison")).collect();
         // A pipeline that got no answer may arrive after the next one.
@@ -386,6 +420,7 @@ fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn panics_and_kills_lose_nothing_on_a_lone_node() {
     for medium in [Medium::Memory, Medium::File] {
         let scratch = Scratch::new(medium);
@@ -403,6 +438,7 @@ fn panics_and_kills_lose_nothing_on_a_lone_node() {
 
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn panics_and_kills_lose_nothing_over_shards() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = cluster(scratch.path(), &[0, 1, 2], 3);
@@ -418,6 +454,7 @@ fn panics_and_kills_lose_nothing_over_shards() {
 /// The leader sets out to take the pool of a member that has applied the operation, and that member dies.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
+#[ignore = "slow"]
 fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = cluster(scratch.path(), &[0, 1], 1);
@@ -441,5 +478,5 @@ fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
     };
     assert!(eventually(PATIENCE, is_past));
     await_equal(&cluster);
-    assert_eq!(texts(&insist(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
+    assert_eq!(texts(&call_ok(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_tests::cluster::{Cluster, blocked, insist, layout, open};
+use cairn_tests::cluster::{Cluster, blocked, call_ok, layout, open};
 use cairn_tests::process::{cpu_seconds, eventually};
 use cairn_tests::queues::Queues;
 use cairn_tests::resp::Conn;
@@ -16,6 +16,7 @@ const SHARDS: usize = 4;
 
 /// Clients wait for keys of shards that their node has no replica of.
 #[test]
+#[ignore = "slow"]
 fn who_waits_is_served_in_turn_where_the_shard_is_led() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
@@ -28,15 +29,15 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
             .collect();
         for (at, conn) in waiting.iter_mut().enumerate() {
             let job = at.to_string();
-            insist(addresses[(at + 1) % 3], &["RPUSH", &queue, &job]);
+            call_ok(addresses[(at + 1) % 3], &["RPUSH", &queue, &job]);
             assert_eq!(conn.receive().expect("answered").items()[1].text(), job, "{queue}");
         }
         let stream = format!("stream:{key}");
-        insist(addresses[0], &["XADD", &stream, "*", "f", "old"]);
+        call_ok(addresses[0], &["XADD", &stream, "*", "f", "old"]);
         let read = ["XREAD", "BLOCK", "0", "STREAMS", &stream, "$"];
         let mut reading: Vec<Conn> =
             addresses.iter().map(|at| blocked(PATIENCE, *at, &read)).collect();
-        insist(addresses[key % 3], &["XADD", &stream, "*", "f", "new"]);
+        call_ok(addresses[key % 3], &["XADD", &stream, "*", "f", "new"]);
         for conn in &mut reading {
             let reply = conn.receive().expect("answered");
             let entries = reply.items()[0].items()[1].items();
@@ -45,7 +46,7 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
         }
         // Who waits for a list waits on when the key holds something else, and has an error if it does already.
         let mut waits = blocked(PATIENCE, addresses[key % 3], &["BLPOP", &queue, "0"]);
-        insist(addresses[0], &["SET", &queue, "text"]);
+        call_ok(addresses[0], &["SET", &queue, "text"]);
         let mut refused = open(addresses[key % 3], PATIENCE).expect("it listens");
         assert!(
             refused
@@ -54,8 +55,8 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
                 .text()
                 .starts_with("WRONGTYPE")
         );
-        insist(addresses[0], &["DEL", &queue]);
-        insist(addresses[0], &["RPUSH", &queue, "list"]);
+        call_ok(addresses[0], &["DEL", &queue]);
+        call_ok(addresses[0], &["RPUSH", &queue, "list"]);
         assert_eq!(waits.receive().expect("answered").items()[1].text(), "list");
         let timed = refused.call(&["BLPOP", &queue, "0.05"]).expect("answered");
         assert!(timed.is_null());
@@ -72,6 +73,7 @@ fn names(list: &Value) -> BTreeSet<String> {
 
 /// Replicas leave nodes whose clients wait, and come back.
 #[test]
+#[ignore = "slow"]
 fn every_element_goes_to_one_client_while_replicas_come_and_go() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::spread(scratch.path(), SHARDS, 4, "2");
@@ -116,6 +118,7 @@ fn every_element_goes_to_one_client_while_replicas_come_and_go() {
 
 /// Who waits and gets nothing costs nothing, whichever node it came to.
 #[test]
+#[ignore = "slow"]
 fn a_thousand_idle_waits_take_neither_processor_time_nor_log() {
     const WAITS: usize = 1000;
     const LOOK: Duration = Duration::from_secs(4);
@@ -142,7 +145,7 @@ fn a_thousand_idle_waits_take_neither_processor_time_nor_log() {
             waiting.push(conn);
         }
         let all_wait = format!("blocked_clients:{WAITS}");
-        let wait = || insist(*address, &["INFO", "clients"]).text().contains(&all_wait);
+        let wait = || call_ok(*address, &["INFO", "clients"]).text().contains(&all_wait);
         assert!(eventually(PATIENCE, wait), "{address}");
         let with = cost();
         println!("{address}: {with:?}, without: {without:?}");
@@ -153,6 +156,7 @@ fn a_thousand_idle_waits_take_neither_processor_time_nor_log() {
 
 /// Scripts may answer what they like while keys move.
 #[test]
+#[ignore = "slow"]
 fn no_text_of_a_reply_has_a_script_executed_again() {
     const KEYS: usize = 200;
     let scratch = Scratch::new(Medium::Memory);
@@ -160,7 +164,7 @@ fn no_text_of_a_reply_has_a_script_executed_again() {
     let address = cluster.addresses()[0];
     let script = "redis.call('INCR', KEYS[1]) return redis.error_reply('ELSEWHERE it is said')";
     let mut conn = open(address, PATIENCE).expect("it listens");
-    insist(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
+    call_ok(address, &["CAIRN.CLUSTER", "SHARDS", "4"]);
     let (mut rounds, mut is_over) = (0, false);
     while !is_over {
         is_over = layout(address)["is_moving"] == false && rounds > 0;
@@ -177,13 +181,14 @@ fn no_text_of_a_reply_has_a_script_executed_again() {
         rounds += 1;
     }
     for key in 0..KEYS {
-        let count = insist(address, &["GET", &format!("count:{key}")]).text();
+        let count = call_ok(address, &["GET", &format!("count:{key}")]).text();
         assert_eq!(count, rounds.to_string(), "count:{key}");
     }
 }
 
 /// A client waits again as soon as it has its element, and the next one is pushed at that moment.
 #[test]
+#[ignore = "slow"]
 fn a_fast_exchange_loses_no_element() {
     const ELEMENTS: usize = 1500;
     const SOON: Duration = Duration::from_secs(20);

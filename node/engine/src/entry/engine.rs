@@ -698,6 +698,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn what_grows_without_asking_is_counted() {
         let long_name = [b'n'; 200];
         let growing: [&[&[u8]]; 2] =

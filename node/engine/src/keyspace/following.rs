@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn what_follows_from_keys_follows_whatever_changes_them() {
-        for seed in 0..20 {
+        for seed in cairn_protocol::seeds::seeds(20) {
             println!("seed {seed}");
             let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
             bench.engine.derived.fixed.push(Arc::new(Sizes));

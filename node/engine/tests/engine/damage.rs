@@ -124,6 +124,7 @@ fn expiring(lost: &[u64]) -> Replica {
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_keys_that_cannot_be_read_are_passed_over() {
     for lost in [&[0][..], &[150], &[299], &[0, 1, 2, 50, 51, 298]] {
         let mut replica = expiring(lost);
@@ -182,6 +183,7 @@ fn sound_replicas_delete_what_a_damaged_leader_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_that_cannot_be_read_are_not_chosen_to_go() {
     for (name, policy) in EvictionPolicy::NAMES.into_iter().take(7) {
         let mut replica = expiring(&[0, 1, 100, 299]);

@@ -406,12 +406,14 @@ fn no_entry_takes_more_than_was_said() {
 
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
+#[ignore = "slow"]
 fn what_is_said_to_find_room_finds_it() {
     apply_what_fits(10, false);
 }
 
 /// And snapshots can always be dropped, and deletes be done once they are.
 #[test]
+#[ignore = "slow"]
 fn what_is_said_to_find_room_finds_it_beside_what_snapshots_keep() {
     apply_what_fits(4, true);
 }
@@ -494,6 +496,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
 
 /// As a member is that is being sent the pool, or a client that is slow to take a long value.
 #[test]
+#[ignore = "slow"]
 fn who_holds_a_root_keeps_no_more_than_it_sees() {
     let mut node = Node::new(32 << 20);
     node.reclaims = true;
@@ -581,6 +584,7 @@ fn staged(node: &mut Node, len: usize, command: CommandId, words: &[&[u8]], at: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_staged_value_is_counted_where_it_is_copied_and_not_where_it_is_taken_over() {
     for (command, words, at, copies) in [
         (CommandId::Set, &[&b"SET"[..], b"k", b""][..], 2, false),
@@ -607,6 +611,7 @@ fn a_staged_value_is_counted_where_it_is_copied_and_not_where_it_is_taken_over()
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_to_a_long_document_take_what_was_said_and_ask_for_little_more() {
     let item =
         |n| format!(r#"{{"id":{n},"v":[{}2],"text":"{}"}}"#, "1,".repeat(300), "t".repeat(500));
@@ -696,6 +701,7 @@ fn fill_with_short_keys(node: &mut Node, expiring: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_node_takes_a_delete_of_many_keys() {
     for (expiring, count) in [(u64::MAX, 10_000), (1, 3000)] {
         let mut node = Node::new(64 << 20);

@@ -184,16 +184,19 @@ fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
 
 // Promise: differences.md#limits
 #[test]
+#[ignore = "slow"]
 fn every_argument_of_commands_that_write() {
     walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_some());
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_argument_of_commands_that_write_any_type() {
     walk_rows(|spec| spec.answered_by != AnsweredBy::Read && type_of(spec.group).is_none());
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_argument_of_commands_that_read() {
     walk_rows(|spec| spec.answered_by == AnsweredBy::Read);
 }
@@ -228,6 +231,7 @@ fn written() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_part_of_queries_paths_and_scripts() {
     let mut faults = Faults::default();
     for (spec, usual, spots) in written().filter(|(spec, ..)| is_wanted(spec)) {
@@ -285,6 +289,7 @@ fn contents_with(len: usize) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_length_and_count_within_a_payload() {
     let mut contents: Vec<_> = lengths().into_iter().flat_map(contents_with).collect();
     let counts = NUMBERS.iter().filter_map(|number| number.parse().ok());

@@ -161,6 +161,7 @@ fn outcome(
 
 // Promise: consistency.md#users
 #[test]
+#[ignore = "slow"]
 fn a_command_touches_no_keys_but_those_that_its_user_is_asked_about() {
     let (rows, mut done, mut changing) = (rows(), BTreeSet::new(), BTreeSet::new());
     for seed in seeds(1) {

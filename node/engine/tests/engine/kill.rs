@@ -232,6 +232,7 @@ fn run(seed: u64) -> [u64; 2] {
 /// between any two stores.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn a_process_goes_on_behind_the_last_entry_wherever_another_was_killed() {
     let mut counts = [0, 0];
     for seed in seeds(3) {

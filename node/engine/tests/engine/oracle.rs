@@ -304,6 +304,7 @@ fn redis_server_gives_the_same_replies() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn floats_add_as_at_redis_server() {
     let mut redis = Redis::start();
     for seed in seeds(4) {

@@ -51,8 +51,9 @@ fn hash(replica: &Replica) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_rehearsed_leaves_no_trace_and_is_what_is_done() {
-    for seed in seeds(4) {
+    for seed in seeds(12) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
         for step in 0..400 {

@@ -42,6 +42,7 @@ fn deliver(replica: &mut Replica, keys: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
     let (mut changing, mut rows) = (BTreeSet::new(), writes().cycle());
     for seed in seeds(10) {
@@ -118,6 +119,7 @@ fn is_put_off(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_are_put_off_whose_effort_grows_with_their_keys() {
     let (mut rng, mut replica) = (Rng(1), Replica::new(START_MS));
     let mut run = |words: &[&str]| {

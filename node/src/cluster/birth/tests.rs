@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_protocol::cluster::Kind;
-use cairn_store::log::crash_disk::{Rng, seeds};
+use cairn_protocol::seeds::seeds;
+use cairn_store::log::crash_disk::Rng;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -17,7 +18,7 @@ use crate::transport::BoxFuture;
 use crate::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
 
 /// How often chance is tried unless told otherwise, and how long it has.
-const NIGHTS: u64 = 20;
+const NIGHTS: u64 = 60;
 const NIGHT: Duration = Duration::from_secs(20);
 /// Enough for whoever waits for the others to find them.
 const DAY: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::seeds::seeds;
 use cairn_store::log::crash_disk::Rng;
 
 use super::{Action, Node, NodeState, Replicas, Situation, place, step};
@@ -490,19 +491,8 @@ impl World {
     }
 }
 
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok()?.parse().ok()
-}
-
 fn is_long() -> bool {
-    number("CAIRN_SEEDS").is_some()
-}
-
-fn seeds() -> Vec<u64> {
-    match number("CAIRN_SEED") {
-        Some(seed) => vec![seed],
-        None => (1..=number("CAIRN_SEEDS").unwrap_or(1)).collect(),
-    }
+    std::env::var_os("CAIRN_SEEDS").is_some()
 }
 
 const SMALL: Kind =
@@ -525,7 +515,7 @@ fn clusters_come_to_rest_evenly_with_few_moves() {
         Kind { nodes: 1000, ..SMALL },
         Kind { nodes: 1000, zones: &[3, 3, 2, 2], is_equal: false, ..SMALL },
     ];
-    for seed in seeds() {
+    for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
         kinds.iter().for_each(|kind| World::new(seed, *kind).live(2));
         if is_long() && seed % 10 == 1 {
@@ -541,7 +531,7 @@ fn events_need_not_wait_for_each_other() {
         Kind { nodes: 20, is_equal: false, ..SMALL },
         Kind { nodes: 20, zones: &[3, 3, 2, 2], full_percent: 35, ..SMALL },
     ];
-    for seed in seeds() {
+    for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
         kinds.iter().for_each(|kind| World::new(seed, *kind).storm(20));
     }
@@ -549,7 +539,7 @@ fn events_need_not_wait_for_each_other() {
 
 #[test]
 fn a_full_cluster_does_what_it_can_until_nodes_join() {
-    for seed in seeds() {
+    for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
         let mut world = World::new(seed, Kind { nodes: 8, full_percent: 80, ..SMALL });
         world.settle("birth");
@@ -568,7 +558,7 @@ fn a_full_cluster_does_what_it_can_until_nodes_join() {
 
 #[test]
 fn a_new_zone_takes_a_replica_of_each_shard() {
-    for seed in seeds() {
+    for seed in seeds(1) {
         println!("CAIRN_SEED={seed}");
         let kind = Kind { nodes: 10, zones: &[5, 5], full_percent: 30, ..SMALL };
         let mut world = World::new(seed, kind);

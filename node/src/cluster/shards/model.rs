@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_protocol::ids::{NodeId, ShardId};
+use cairn_protocol::seeds::seeds;
 use cairn_protocol::slot_map::{Placed, ShardMap};
 use cairn_store::log::crash_disk::Rng;
 
@@ -343,11 +344,7 @@ fn history(seed: u64) {
 // Promise: failures.md#a-node-that-dies-in-a-change-of-shards
 #[test]
 fn every_change_ends_whoever_dies_in_it() {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("CAIRN_SEED") {
-        Some(seed) => history(seed),
-        None => (0..number("CAIRN_SEEDS").unwrap_or(60)).for_each(history),
-    }
+    seeds(60).for_each(history);
 }
 
 /// Four voters, of which one is dead, would stop for good if the newcomer died too.

@@ -133,6 +133,7 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
 /// As in a cache that is full and torn: what lives is what the limit admits, and of the pool
 /// itself little is left, for what has died does not come back.
 #[test]
+#[ignore = "slow"]
 fn no_more_is_evicted_at_once_than_the_pool_has_room_for() {
     let dir = tempfile::tempdir().expect("a directory");
     let (group, committer) = group_and_committer(dir.path());
@@ -216,6 +217,7 @@ fn what_comes_late_to_a_stopped_group_is_refused_and_waits_for_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn that_there_is_little_room_is_known_after_a_restart_too() {
     let dir = tempfile::tempdir().expect("a directory");
     let (group, committer) = group_and_committer(dir.path());

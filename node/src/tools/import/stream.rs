@@ -86,6 +86,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn bytes_come_in_order_and_a_claim_takes_no_room() {
         let mut stream = Stream::new(Slow(0, 5_000_000));
         let mut at = 0u64;

@@ -122,14 +122,14 @@ fn answer_of_3() -> Result<Reply, CallError> {
 #[track_caller]
 fn assert_in_time(since: std::time::Instant, limit: Duration) {
     let took = since.elapsed();
-    assert!(took < limit, "late: it took {took:?}, not {limit:?}");
+    assert!(took < limit, "it took {took:?}, not {limit:?}");
 }
 
 /// Waits until `holds`, which must be soon.
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let start = std::time::Instant::now();
     while !holds() {
-        assert!(start.elapsed() < DEADLINE, "late: {what}: not within {DEADLINE:?}");
+        assert!(start.elapsed() < DEADLINE, "{what}: not within {DEADLINE:?}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -278,6 +278,7 @@ fn the_handler_is_told_who_asks_by_the_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
     let limits = Limits { pause_max: Duration::from_millis(50), ..Limits::default() };
     let (a, b) =
@@ -297,7 +298,7 @@ fn short_appends_need_no_lane_and_follow_a_peer_that_starts_anew() {
             let link = peer.links[0].in_use().filter(|_| is_answered);
             match link.and_then(|(_, generation)| shortcut::to(&a.net, &peer, generation)) {
                 Some(shortcut) => return shortcut.connection.clone(),
-                None => assert!(start.elapsed() < DEADLINE, "late: there is no shortcut"),
+                None => assert!(start.elapsed() < DEADLINE, "there is no shortcut"),
             }
             time::sleep(Duration::from_millis(5)).await;
         }

@@ -149,6 +149,7 @@ fn random_lists_agree_with_a_vector() {
 
 /// However a list came to its length, its chunks are not many more than its bytes need.
 #[test]
+#[ignore = "slow"]
 fn lists_do_not_decay_into_crumbs() {
     let mut rng = Rng(1);
     let mut lists = new();

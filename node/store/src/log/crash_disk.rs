@@ -71,15 +71,6 @@ impl Rng {
     }
 }
 
-/// The seeds to try: `CAIRN_SEED`, or so many as `CAIRN_SEEDS` says.
-pub fn seeds(default: u64) -> std::ops::Range<u64> {
-    let read = |name| std::env::var(name).ok().and_then(|v: String| v.parse::<u64>().ok());
-    match (read("CAIRN_SEED"), read("CAIRN_SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, count) => 0..count.unwrap_or(default),
-    }
-}
-
 /// Kinds of syncs, by what they are there for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sync {

@@ -35,6 +35,7 @@ fn draw(store: &Store, seed: u64) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_member_is_drawn_as_often_as_any_other() {
     for members in [1, 2, 9, 100, 1000] {
         let mut store = store();

@@ -1,7 +1,8 @@
 //! The parts that the tests of the store share.
 
+pub use cairn_protocol::seeds::seeds;
 use cairn_store::check::check;
-pub use cairn_store::log::crash_disk::{Rng, seeds};
+pub use cairn_store::log::crash_disk::Rng;
 use cairn_store::persist::Mem;
 use cairn_store::{Committer, Store};
 use std::sync::Arc;

@@ -39,12 +39,14 @@ fn effort(story: &Story) -> Effort {
 /// Short histories of everything that a pool does, and the images that a crash at each flush and fence may leave.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn every_crash_on_pages_leaves_one_epoch_or_the_other_and_each_fence_is_needed() {
     every_crash(Granularity::Page);
 }
 
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn every_crash_on_lines_leaves_one_epoch_or_the_other_and_each_flush_and_fence_is_needed() {
     every_crash(Granularity::CacheLine);
 }
@@ -54,6 +56,7 @@ const DRAWN: u64 = 60;
 
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
     let (mut moments, mut images) = (0, 0);
     for seed in 0..times() {

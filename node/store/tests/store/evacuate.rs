@@ -133,6 +133,7 @@ fn a_pass_ends_with_its_pool() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn churn_of_changing_sizes_leaves_few_slabs_more_than_what_lives() {
     for seed in seeds(2) {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
@@ -223,6 +224,7 @@ fn one_of_each(pool: &mut Pool, rng: &mut Rng) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_quiet_pass_reaches_blocks_of_every_kind() {
     for with_snapshots in [false, true] {
         let (mut rng, mut pool) = (Rng(1), Pool::new(512 << 20));
@@ -247,6 +249,7 @@ fn a_quiet_pass_reaches_blocks_of_every_kind() {
 
 /// The tables of slots that once had keys and have none any more move too.
 #[test]
+#[ignore = "slow"]
 fn a_pass_reaches_tables_of_empty_slots() {
     let mut pool = Pool::new(512 << 20);
     keep_one_in(10_000, 20_000, &mut pool);
@@ -259,6 +262,7 @@ fn a_pass_reaches_tables_of_empty_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_snapshot_sees_is_left_where_it_is() {
     let (mut rng, mut pool) = (Rng(2), Pool::new(512 << 20));
     one_of_each(&mut pool, &mut rng);
@@ -324,6 +328,7 @@ fn assert_thinned(pool: &Pool) {
 /// A limit lowered below the length of a file all of whose slabs hold something: hardly a slab is
 /// free then, and what is moved finds its place in those that stay.
 #[test]
+#[ignore = "slow"]
 fn a_limit_below_a_file_without_free_slabs_is_reached() {
     let mut pool = Pool::new(256 << 20);
     keep_one_in(4, 60_000, &mut pool);
@@ -342,6 +347,7 @@ fn a_limit_below_a_file_without_free_slabs_is_reached() {
 
 /// No pass moves a tree that waits to be freed, and one so small changes no figure when it goes.
 #[test]
+#[ignore = "slow"]
 fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {
     let (mut pool, mut pass) = (Pool::new(64 << 20), Evacuation::default());
     (0..20_000).for_each(|n| put(&mut pool, n));
@@ -361,6 +367,7 @@ fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {
 /// A full pool all of whose slabs hold a little: a pass that leaves the last slabs to writers gets
 /// nowhere, and that keeps none from one that writers wait for.
 #[test]
+#[ignore = "slow"]
 fn a_full_pool_is_packed_once_writers_wait() {
     let mut pool = Pool::new(64 << 20);
     let keys = fill_up(&mut pool);
@@ -383,6 +390,7 @@ fn a_full_pool_is_packed_once_writers_wait() {
 /// A pass that leaves the last slabs to writers, and so moves nothing, ends by itself: nothing has died that
 /// a commit could free, and none comes where nobody writes.
 #[test]
+#[ignore = "slow"]
 fn a_pass_that_moves_nothing_waits_for_no_commit() {
     let mut pool = Pool::new(64 << 20);
     let keys = fill_up(&mut pool);
@@ -403,6 +411,7 @@ fn a_pass_that_moves_nothing_waits_for_no_commit() {
 
 /// The limit is the shard's; a member that was started for less has addresses for so much.
 #[test]
+#[ignore = "slow"]
 fn a_limit_beyond_what_can_be_mapped_gives_no_room() {
     let mut pool = Pool::on(HeapMedia::new(48 << 20), [3; 16], 256 << 20);
     let change = Demand::of_any_size(64 << 10);
@@ -438,6 +447,7 @@ fn assert_either_superblock_opens(path: &std::path::Path, options: &PoolOptions)
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_free_at_the_end_goes_back_to_the_file_system() {
     for folder in [std::path::Path::new("/dev/shm"), &std::env::temp_dir()] {
         let folder = tempfile::tempdir_in(folder).unwrap();
@@ -490,6 +500,7 @@ fn what_is_free_at_the_end_goes_back_to_the_file_system() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_a_crash_left_long_is_cut_after_the_next_open() {
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
     let path = folder.path().join("pool");
@@ -521,6 +532,7 @@ fn a_file_that_a_crash_left_long_is_cut_after_the_next_open() {
 
 /// Writers of a full cache wait for this pass, so it must not cost as much as the pool is large.
 #[test]
+#[ignore = "slow"]
 fn a_full_pool_frees_slabs_without_a_walk_through_all_keys() {
     let (mut pool, mut pass, mut keys) = (Pool::new(32 << 20), Evacuation::default(), 0u32);
     while pool.store.usage().used_bytes <= 26 << 20 {

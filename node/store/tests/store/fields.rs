@@ -345,6 +345,7 @@ fn deadlines_are_moved_out_of_slabs_that_are_emptied() {
 
 /// Draws meet each field that is there as often as any other, and never one that has expired.
 #[test]
+#[ignore = "slow"]
 fn draws_pass_over_what_has_expired() {
     for expiring in [10, 50, 990, 999] {
         let mut pool = Pool::new();

@@ -160,6 +160,7 @@ fn used_ranges(bytes: &[u8]) -> Vec<(usize, usize)> {
 
 // Promise: failures.md#while-a-node-runs
 #[test]
+#[ignore = "slow"]
 fn nothing_wrong_is_ever_read_from_a_pool_with_a_flipped_bit() {
     let (bytes, wanted) = pool();
     let ranges = used_ranges(&bytes);
@@ -350,6 +351,7 @@ fn use_all(pages: &Pages, wanted: &Content, changed: &Content) -> Result<bool, S
 
 // Promise: failures.md#while-a-node-runs
 #[test]
+#[ignore = "slow"]
 fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     let (bytes, wanted) = pool_of_everything();
     let whole = Pages::of(&bytes);
@@ -465,6 +467,7 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
 /// the rest is freed, and a check names what is lost.
 // Promise: failures.md#while-a-node-runs
 #[test]
+#[ignore = "slow"]
 fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
     let (bytes, _) = pool_of_everything();
     let (mut store, mut committer) = opened(&Pages::of(&bytes)).unwrap();
@@ -548,6 +551,7 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
 /// A slab whose record is damaged counts as full: everything else can be written, and what dies in it
 /// stays where it is.
 #[test]
+#[ignore = "slow"]
 fn a_damaged_slab_record_costs_its_slab() {
     let (bytes, wanted) = pool_of_everything();
     let records = structures(&bytes, |_| true).into_iter();
@@ -655,6 +659,7 @@ fn a_damaged_record_is_not_wiped_with_those_of_an_interrupted_commit() {
 /// The same while the run that finds it goes on: it has opened the pool at an earlier epoch than the
 /// sweep comes at.
 #[test]
+#[ignore = "slow"]
 fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
     let (mem, store, committer) = fill();
     let wanted = read_all(&store).unwrap();

@@ -1,6 +1,8 @@
 //! What a full pool leaves: whatever finds no room has changed nothing, whichever step of it that
 //! was.
 
+use cairn_protocol::seeds::seeds;
+
 use crate::common::{Rng, assert_sound, commit};
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::media::{HeapMedia, Media, Medium};
@@ -115,7 +117,7 @@ fn compare(store: &Store, model: &Model) {
 
 #[test]
 fn what_finds_no_room_has_changed_nothing() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         println!("seed {seed}");
         let mut rng = Rng(seed);
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 2))));
@@ -356,6 +358,7 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_values_that_replace_each_other_use_the_same_room_again() {
     const MIB: u64 = 1 << 20;
     let piece = vec![7; MIB as usize];

@@ -94,6 +94,7 @@ impl Pool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_snapshot_of_a_full_pool_is_dropped_in_what_room_there_is() {
     for kills in [false, true] {
         let mut pool = Pool::new(16 << 20);
@@ -126,6 +127,7 @@ fn a_snapshot_of_a_full_pool_is_dropped_in_what_room_there_is() {
 /// nothing fails but for lack of room before it is begun, and every block is accounted for.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
+#[ignore = "slow"]
 fn nothing_is_lost_where_snapshots_fill_a_pool() {
     for seed in seeds(3) {
         println!("seed {seed}");

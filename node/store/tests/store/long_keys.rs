@@ -38,6 +38,7 @@ fn name(len: usize, last: u8) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_of_any_length_are_found_changed_and_freed() {
     let (mem, mut store, mut committer) = open();
     store.fill_limit();

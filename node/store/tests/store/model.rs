@@ -598,7 +598,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
     }
     let cut_mib = CUT_BYTES.load(Ordering::Relaxed) >> 20;
     println!("{cut_mib} MiB were given back");
-    assert!(cut_mib > 0 || std::env::var_os("CAIRN_SEED").is_some());
+    assert!(cut_mib > 0 || seeds(12).count() < 12);
 }
 
 /// Looks at what somebody has held for a while.
@@ -858,6 +858,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
 
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_persist_point_of_a_commit_leaves_one_epoch_or_the_other() {
     let mut total = 0;
     for seed in seeds(2) {
@@ -871,6 +872,7 @@ fn a_crash_at_any_persist_point_of_a_commit_leaves_one_epoch_or_the_other() {
 
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn a_lost_fence_or_flush_is_caught() {
     // Seeds that have caught one before come first.
     let caught = |break_it: fn(&CrashMedia)| {
@@ -938,6 +940,7 @@ fn a_damaged_superblock_falls_back_to_the_epoch_before_and_two_are_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn overwriting_for_ever_takes_bounded_space() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY * 8))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();

@@ -96,6 +96,7 @@ fn replace(from: &Path, to: &Path) {
 /// Pool, resume file and log, each alone and together, by `cp`, `rsync --inplace` and `mv`.
 // Promise: consistency.md#restart
 #[test]
+#[ignore = "slow"]
 fn nothing_that_was_put_back_from_a_copy_is_taken_for_what_a_process_left() {
     let last = (Term(2), LogIndex(ALL));
     let dir = || tempfile::tempdir_in("/dev/shm").expect("a directory in memory");

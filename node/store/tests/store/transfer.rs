@@ -266,6 +266,7 @@ fn forge(bytes: &[u8], rng: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_chunks_are_refused_or_make_no_pool() {
     let dir = Dir::new();
     let (store, _committer) = pool(&dir.file("here"), &HERE, 3000);
@@ -306,6 +307,7 @@ fn forged_chunks_are_refused_or_make_no_pool() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_block_that_the_sender_has_lost_is_not_sent() {
     let dir = Dir::new();
     let (store, committer) = pool(&dir.file("here"), &HERE, 3000);

@@ -22,7 +22,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use cairn_tests::bench::{self, Table, conditions, is_wanted, median, rounds, value};
-use cairn_tests::cluster::{Cluster, insist, open};
+use cairn_tests::cluster::{Cluster, call_ok, open};
 use cairn_tests::load::{self, Command, Shape, key, resp};
 use cairn_tests::node::Node;
 use cairn_tests::process;
@@ -37,7 +37,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const TOOK_POOL: &str = "took the place of this node's";
 
 fn main() {
-    let seed = rng::seeds(1)[0];
+    let seed = rng::fresh_seed();
     println!("Keys are drawn from CAIRN_SEED={seed}.");
     for (name, medium) in [("restart-memory", Medium::Memory), ("restart-file", Medium::File)] {
         if is_wanted(name) {
@@ -71,7 +71,7 @@ fn filled(dir: &Scratch, keys: u64, options: &[(&str, &str)]) -> (Cluster, usize
     let cluster = cluster.started();
     let leader = cluster.leader();
     let address = cluster.node(leader).address();
-    insist(address, &["SET", "ready", "1"]);
+    call_ok(address, &["SET", "ready", "1"]);
     let start = Instant::now();
     bench::load(address, keys, 0, key).expect("the leader takes the keys");
     eprintln!("{keys} keys in {:.1} s", start.elapsed().as_secs_f64());

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::{Fault, USUAL, partitions};
-use crate::cluster::{await_spread, insist, open};
+use crate::cluster::{await_spread, call_ok, open};
 use crate::process::eventually;
 use crate::resp::Reply;
 use crate::rig::scene::Scene;
@@ -142,11 +142,11 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
     assert!(!is_acknowledged || was_done || is_done_now, "{what}: {reply:?}, and it is not done");
     // Nothing may be left that keeps the next operation from working.
     if has_later_snapshot(scene, other) {
-        insist(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "b"]);
+        call_ok(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "b"]);
     }
-    insist(scene.address(other), &["CAIRN.SNAPSHOT", "ROLLBACK", "a"]);
+    call_ok(scene.address(other), &["CAIRN.SNAPSHOT", "ROLLBACK", "a"]);
     assert_eq!(read_all(scene, other), vec![None; KEYS], "{what}");
-    insist(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "a"]);
+    call_ok(scene.address(other), &["CAIRN.SNAPSHOT", "DROP", "a"]);
 }
 
 /// Leaves an empty snapshot `a`, all keys with the value `before`, and what the operation removes.
@@ -158,13 +158,13 @@ fn set_up(scene: &mut Scene, operation: Operation) {
         await_spread(scene.address(at), SHARDS, PATIENCE);
     }
     scene.steady();
-    insist(scene.address(at), &["FLUSHALL"]);
-    insist(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "a"]);
+    call_ok(scene.address(at), &["FLUSHALL"]);
+    call_ok(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "a"]);
     write_all(scene, at, "before");
     match operation {
-        Operation::Drop => drop(insist(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "b"])),
+        Operation::Drop => drop(call_ok(scene.address(at), &["CAIRN.SNAPSHOT", "CREATE", "b"])),
         Operation::DeleteTenant => {
-            insist(scene.address(at), &["CAIRN.TENANT", "DELETE", "ada"]);
+            call_ok(scene.address(at), &["CAIRN.TENANT", "DELETE", "ada"]);
             create_tenant(scene, at);
         }
         _ => {}
@@ -172,8 +172,8 @@ fn set_up(scene: &mut Scene, operation: Operation) {
 }
 
 fn create_tenant(scene: &Scene, at: usize) {
-    insist(scene.address(at), &["CAIRN.TENANT", "CREATE", "ada"]);
-    insist(scene.address(at), &["CAIRN.IN", "@ada", "SET", "own", "data"]);
+    call_ok(scene.address(at), &["CAIRN.TENANT", "CREATE", "ada"]);
+    call_ok(scene.address(at), &["CAIRN.IN", "@ada", "SET", "own", "data"]);
 }
 
 /// Sends the operation; its reply, if one comes.
@@ -203,7 +203,7 @@ fn is_done(scene: &Scene, at: usize, operation: Operation, value: &str, what: &s
 }
 
 fn has_later_snapshot(scene: &Scene, at: usize) -> bool {
-    insist(scene.address(at), &["CAIRN.SNAPSHOT", "LIST"]).items().len() == 2
+    call_ok(scene.address(at), &["CAIRN.SNAPSHOT", "LIST"]).items().len() == 2
 }
 
 /// Waits until the tenant is whole, or gone with its user.
@@ -212,7 +212,7 @@ fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
     let is_decided = || {
         let info = told.insert(scene.call(at, &["CAIRN.TENANT", "INFO", "ada"]).expect("answered"));
         let field = |name| info.field(name).map(Reply::text);
-        is_gone = insist(scene.address(at), &["ACL", "GETUSER", "ada"]).is_null();
+        is_gone = call_ok(scene.address(at), &["ACL", "GETUSER", "ada"]).is_null();
         is_gone
             || field("state").as_deref() == Some("active") && field("keys").as_deref() == Some("1")
     };
@@ -224,12 +224,12 @@ fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
 fn write_all(scene: &Scene, at: usize, value: &str) {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
     let pairs = keys.iter().flat_map(|key| [key.as_str(), value]);
-    insist(scene.address(at), &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
+    call_ok(scene.address(at), &["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
 }
 
 fn read_all(scene: &Scene, at: usize) -> Vec<Option<String>> {
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key:{n}")).collect();
     let words: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    let values = insist(scene.address(at), &words);
+    let values = call_ok(scene.address(at), &words);
     values.items().iter().map(|value| (!value.is_null()).then(|| value.text())).collect()
 }

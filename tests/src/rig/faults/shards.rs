@@ -175,7 +175,8 @@ fn kill_target(scene: &mut Scene) {
 
 fn kill_moving(scene: &mut Scene, source: bool) {
     let mut found = None;
-    process::eventually(Duration::from_secs(3), || {
+    // No replica may be moving in this round.
+    let _ = process::eventually(Duration::from_secs(3), || {
         let moving = scene.moving_replicas().into_iter().next();
         let id = moving.and_then(|one| if source { one.source } else { Some(one.target) });
         found = id.and_then(|id| scene.node_of(&id));

@@ -44,7 +44,10 @@ fn lose_power(seed: u64, count: usize) {
         });
         let image = |number| {
             let before = sealer.acknowledged();
-            eventually(Duration::from_secs(30), || sealer.acknowledged() > before + 1);
+            if !eventually(Duration::from_secs(30), || sealer.acknowledged() > before + 1) {
+                goes_on.store(false, Ordering::SeqCst);
+                panic!("no artifact was sealed");
+            }
             std::thread::sleep(Duration::from_micros(rng.below(20_000)));
             (sealer.acknowledged(), disk.copy(&format!("image-{number}")), sealer.acknowledged())
         };

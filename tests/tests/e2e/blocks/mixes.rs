@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use cairn_needs::needs;
-use cairn_tests::cluster::{Cluster, insist};
+use cairn_tests::cluster::{Cluster, call_ok};
 use cairn_tests::mount::Mounted;
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::rng::{Rng, seeds};
@@ -102,7 +102,7 @@ fn three_members_come_back_together_from_a_power_cut_after_a_kill() {
         (0..3).for_each(|at| cluster.kill9(at));
         cluster.set("durability", "always");
         let mut cluster = cluster.started();
-        insist(cluster.addresses()[0], &["SET", "last", "one"]);
+        call_ok(cluster.addresses()[0], &["SET", "last", "one"]);
         let image = disk.copy(&format!("cluster-{number}")).expect("a copy like the one before");
         (0..3).for_each(|at| cluster.kill9(at));
 
@@ -112,8 +112,8 @@ fn three_members_come_back_together_from_a_power_cut_after_a_kill() {
             cluster.options(at).in_dir(&dir)
         };
         let left = Cluster::of((0..3).map(at).collect()).started();
-        assert_eq!(insist(left.addresses()[1], &["GET", "last"]).text(), "one");
-        let there = insist(left.addresses()[2], &["DBSIZE"]).int();
+        assert_eq!(call_ok(left.addresses()[1], &["GET", "last"]).text(), "one");
+        let there = call_ok(left.addresses()[2], &["DBSIZE"]).int();
         assert_eq!(there, Some(KEYS as i64 + 1));
         drop((left, mounted));
         std::fs::remove_file(&image).expect("an image of ours");

@@ -30,6 +30,7 @@ fn at(program: &Path, node: &Node) -> Command {
 
 #[needs(redis_tools)]
 #[test]
+#[ignore = "slow"]
 fn redis_cli_talks_in_both_protocols_and_finds_its_words_after_a_kill() {
     let cli = tools::program("redis-cli");
     let (_scratch, mut node) = lone_node();
@@ -70,6 +71,7 @@ fn redis_cli_scans_and_takes_pipes_and_docs() {
 
 #[needs(redis_tools)]
 #[test]
+#[ignore = "slow"]
 fn redis_benchmark_runs_and_what_it_wrote_survives() {
     let benchmark = tools::program("redis-benchmark");
     for medium in Medium::ALL {

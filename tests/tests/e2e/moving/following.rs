@@ -18,6 +18,7 @@ fn await_value(node: &Node, key: &str, value: &str) {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_move_outlives_hours_without_a_write() {
     let scene = Scene::new(&[]);
     ask(&mut scene.redis.connect(), &["SET", "before", "x"]);
@@ -40,6 +41,7 @@ fn a_move_outlives_hours_without_a_write() {
 /// Longer than a record of the target's log, in every way that a source knows.
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn transactions_scripts_and_commands_of_any_length_are_followed() {
     let scene = Scene::new(&[]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
@@ -69,6 +71,7 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
 /// A source that executes a script says nothing of how far it is, and what the script writes comes last.
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_source_that_is_busy_is_waited_for() {
     let scene = Scene::new(&["--busy-reply-threshold", "100"]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
@@ -84,6 +87,7 @@ fn a_source_that_is_busy_is_waited_for() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn databases_that_the_target_lacks_are_left_out_and_counted() {
     let mut scene = Scene::new(&["--databases", "32", "--repl-diskless-sync-delay", "0"]);
     // With 16 or more it would have them all.
@@ -196,6 +200,7 @@ fn scripts_that_an_old_server_names_by_their_digests_are_known() {
 
 // Promise: moving.md#without-stopping
 #[test]
+#[ignore = "slow"]
 fn changes_to_indexes_are_followed_and_end_no_import() {
     let data = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(data.path()).start();

@@ -50,6 +50,7 @@ fn dump(conn: &mut Conn, key: &[u8]) -> Vec<u8> {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn strings_at_the_boundaries_of_listpacks_are_imported_and_restored() {
     let scene = Scene::new(&[]);
     let (source, target) = (&mut scene.redis.connect(), &mut scene.node.connect());
@@ -74,6 +75,7 @@ fn strings_at_the_boundaries_of_listpacks_are_imported_and_restored() {
 // Promise: moving.md#back-to-redis
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_server_loads_such_strings_or_refuses_them_and_never_crashes() {
     let scene = Scene::new(&[]);
     let (own, other) = (&mut scene.node.connect(), &mut scene.redis.connect());
@@ -131,6 +133,7 @@ fn such_a_stream_is_restored_by_a_script_and_a_transaction_and_is_replayed() {
 // Promise: moving.md#back-to-redis
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn named_databases_homes_and_tenants_get_numbers_that_redis_loads() {
     let ((scratch, node), (_other, imported)) = (lone_node(), lone_node());
     let (conn, dir) = (&mut node.connect(), scratch.path());

@@ -19,12 +19,13 @@ fn loaded_by_redis(file: &Path) -> Contents {
 }
 
 fn await_saves(node: &Node, count: u64) {
-    assert!(eventually(PATIENCE, || node.number("rdb_saves") >= count), "late: {}", node.log());
+    assert!(eventually(PATIENCE, || node.number("rdb_saves") >= count), "{}", node.log());
 }
 
 // Promise: moving.md#the-rdb-file
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn save_and_bgsave_write_an_rdb_file_where_redis_had_its_files() {
     let scratch = with_aof(&["SET old 1"]);
     let dump = scratch.path().join("dump.rdb");
@@ -68,6 +69,7 @@ fn elsewhere_saves_write_no_file() {
 
 // Promise: moving.md#the-rdb-file
 #[test]
+#[ignore = "slow"]
 fn data_that_the_file_cannot_hold_fail_the_save_and_the_stop() {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("save-rdb", "yes").start();
@@ -95,6 +97,7 @@ fn data_that_the_file_cannot_hold_fail_the_save_and_the_stop() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn save_points_keep_the_file_up_to_date() {
     let scratch = with_aof(&["SET old 1"]);
     let node = NodeOptions::new(scratch.path()).set("save", "1 1").start();
@@ -111,6 +114,7 @@ fn save_points_keep_the_file_up_to_date() {
 // Promise: moving.md#swap-back
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn redis_takes_over_after_a_stop_and_the_stale_pool_is_refused() {
     for appendonly in ["yes", "no"] {
         let scratch = Scratch::new(Medium::Memory);
@@ -137,6 +141,7 @@ fn redis_takes_over_after_a_stop_and_the_stale_pool_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_save_is_not_ignored_when_it_is_put_back_and_a_copied_directory_starts() {
     let scratch = with_aof(&["SET k 1"]);
     let (dump, node) = (scratch.path().join("dump.rdb"), NodeOptions::new(scratch.path()).start());
@@ -161,6 +166,7 @@ fn the_stop_leaves_an_aof_once_config_set_has_asked_for_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_that_is_put_beside_a_pool_is_not_ignored() {
     let scratch = recorded("8.8");
     let (dump, other) = (scratch.path().join("dump.rdb"), Scratch::new(Medium::Memory));
@@ -187,6 +193,7 @@ fn fetch(program: &Path, address: SocketAddr, file: &Path) -> Output {
 // Promise: moving.md#the-rdb-file
 #[needs(redis, redis_tools)]
 #[test]
+#[ignore = "slow"]
 fn redis_cli_fetches_an_rdb_file_and_replicas_are_still_refused() {
     let ((_data, node), here) = (lone_node(), Scratch::new(Medium::Memory));
     let (file, own_cli) = (here.path().join("fetched"), here.path().join("redis-cli"));
@@ -221,6 +228,7 @@ fn redis_cli_fetches_an_rdb_file_and_replicas_are_still_refused() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn every_member_saves_all_data_with_one_shard_and_with_several() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::plan(scratch.path());
@@ -244,6 +252,7 @@ fn every_member_saves_all_data_with_one_shard_and_with_several() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_standalone_node_shards_what_it_has_loaded_and_saves_it_at_its_stop() {
     let scratch = with_aof(&["MSET a 1 b 2 c 3 d 4", "RENAME a e"]);
     let node = NodeOptions::new(scratch.path()).set("shards", "4").start();

@@ -96,6 +96,7 @@ fn redis_with_history(dir: &Path, options: &[&str]) -> Peer {
 // Promise: moving.md#swap-the-image
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_new_node_loads_the_rdb_file_once_and_moves_it_aside() {
     let scratch = Scratch::new(Medium::Memory);
     let redis = redis(scratch.path(), &["--dbfilename", "my.rdb"]);
@@ -115,6 +116,7 @@ fn a_new_node_loads_the_rdb_file_once_and_moves_it_aside() {
 // Promise: moving.md#swap-the-image
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_new_node_replays_a_multi_part_aof_in_preference_to_the_rdb_file() {
     for preamble in ["yes", "no"] {
         let scratch = Scratch::new(Medium::Memory);
@@ -151,6 +153,7 @@ fn appendonly_no_loads_the_rdb_file_and_never_ignores_the_only_data() {
 
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn a_stale_aof_does_not_win_by_the_time_of_its_copy() {
     let original = with_aof(&["SET from aof"]);
     check(&mut redis(original.path(), &[]).connect(), &[("SET from rdb", "OK"), ("SAVE", "OK")]);
@@ -163,6 +166,7 @@ fn a_stale_aof_does_not_win_by_the_time_of_its_copy() {
 
 // Promise: moving.md#when-the-load-fails
 #[test]
+#[ignore = "slow"]
 fn a_start_that_fails_after_the_load_leaves_the_files_to_redis() {
     let scratch = with_aof(&["INCR n"]);
     let options = NodeOptions::new(scratch.path());
@@ -208,6 +212,7 @@ pub(super) fn check_redis_8(address: SocketAddr) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn aofs_of_redis_6_and_8_are_loaded_and_nothing_expires_during_the_replay() {
     let scratch = recorded("6.2");
     check_redis_6(NodeOptions::new(scratch.path()).start().address());
@@ -216,6 +221,7 @@ fn aofs_of_redis_6_and_8_are_loaded_and_nothing_expires_during_the_replay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_end_of_the_last_file_may_be_truncated() {
     let scratch = with_aof(&["SET a 1", "MULTI", "INCR a", "EXEC", "MULTI", "INCR a"]);
     append(&scratch.path().join("appendonly.aof"), b"*2\r\n$4\r\nIN");
@@ -236,6 +242,7 @@ fn only_the_end_of_the_last_file_may_be_truncated() {
 
 // Promise: moving.md#when-the-load-fails
 #[test]
+#[ignore = "slow"]
 fn a_node_does_not_start_on_files_that_it_cannot_load_whole() {
     let scratch = with_aof(&["SET a 1", "BF.ADD filter x", "SET b 2"]);
     let options = NodeOptions::new(scratch.path());
@@ -265,6 +272,7 @@ fn a_node_does_not_start_on_files_that_it_cannot_load_whole() {
 
 // Promise: moving.md#when-the-load-fails
 #[test]
+#[ignore = "slow"]
 fn too_little_memory_fails_the_start_and_evicts_nothing() {
     let lines: Vec<String> = (0..45).map(|key| format!("SETRANGE k{key} 1000000 x")).collect();
     let scratch = with_aof(&lines.iter().map(String::as_str).collect::<Vec<_>>());
@@ -278,6 +286,7 @@ fn too_little_memory_fails_the_start_and_evicts_nothing() {
 
 // Promise: moving.md#when-the-load-fails
 #[test]
+#[ignore = "slow"]
 fn a_load_that_is_killed_or_stopped_begins_again() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, aof) = (scratch.path(), scratch.path().join("appendonly.aof"));
@@ -305,6 +314,7 @@ fn a_load_that_is_killed_or_stopped_begins_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_takeover_that_ends_between_two_renames_is_completed_or_repeated() {
     let steps = ["redis-files.json", "shard-0.pool", "log", "appendonly.aof"];
     for undone in 1..=steps.len() {
@@ -330,6 +340,7 @@ fn a_takeover_that_ends_between_two_renames_is_completed_or_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
     let scratch = Scratch::new(Medium::Memory);
     let cluster = Cluster::plan(scratch.path());
@@ -337,7 +348,10 @@ fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
     fs::create_dir(cluster.options(0).dir()).expect("made");
     fs::write(&aof, commands(&["SET old 1"])).expect("written");
     let cluster = cluster.started();
-    assert_eq!(cairn_tests::cluster::insist(cluster.node(0).address(), &["DBSIZE"]).int(), Some(0));
+    assert_eq!(
+        cairn_tests::cluster::call_ok(cluster.node(0).address(), &["DBSIZE"]).int(),
+        Some(0)
+    );
     assert!(cluster.node(0).comes_to_log("appendonly.aof is not loaded") && aof.exists());
 
     let scratch = Scratch::new(Medium::Memory);
@@ -359,6 +373,7 @@ fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
 // Promise: moving.md#from-a-file
 #[needs(redis)]
 #[test]
+#[ignore = "slow"]
 fn import_gives_a_sharded_target_with_keys_the_result_of_an_aof() {
     let (here, data) = (Scratch::new(Medium::Memory), Scratch::new(Medium::Memory));
     let redis = redis_with_history(here.path(), &[]);
@@ -383,6 +398,7 @@ fn import_gives_a_sharded_target_with_keys_the_result_of_an_aof() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_reads_the_commands_after_a_preamble_whatever_the_files_name() {
     let (scratch, (_data, node)) = (recorded("6.2"), cairn_tests::node::lone_node());
     let aof = fs::File::open(scratch.path().join("appendonly.aof")).expect("recorded");

@@ -64,6 +64,7 @@ async fn an_operator_manages_a_tenant() -> Result<(), Error> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_tenant_has_routes_branches_artifacts_a_cache_and_failover() -> Result<(), Error> {
     let scratch = Scratch::new(Medium::Memory);
     let (mut cluster, direct) = (Cluster::plan(scratch.path()), ports::claim(3));

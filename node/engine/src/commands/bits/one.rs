@@ -103,6 +103,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_last_bit_of_the_longest_string() {
         let mut bench = Bench::new();
         bench.check(&[

@@ -3,6 +3,7 @@ mod names;
 mod numbers;
 
 use cairn_protocol::op::operations;
+use cairn_protocol::seeds::seeds;
 use cairn_protocol::slot_map::Run;
 use cairn_store::{Db, Pin};
 
@@ -256,7 +257,7 @@ fn send(from: &mut Bench, to: &mut Bench, before: Option<&Pin>) -> Pin {
 // Promise: databases.md#in-a-cluster
 #[test]
 fn families_arrive_as_they_are_whatever_changes_on_the_way() {
-    for seed in 0..std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(50) {
+    for seed in seeds(50) {
         println!("seed {seed}");
         let (mut here, mut there, mut draws, mut sent) = (bench(), bench(), Draws::new(seed), None);
         for _ in 0..150 {

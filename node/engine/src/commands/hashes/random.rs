@@ -136,6 +136,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn draws_follow_the_seed_and_reach_every_field_equally() {
         for fields in [10, 300] {
             let mut bench = filled(fields);

@@ -129,6 +129,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_order_of_a_small_hash_holds_when_its_numbers_go_round() {
         let mut bench = Bench::new();
         bench.engine.begin_entry(crate::ENGINE_VERSION);

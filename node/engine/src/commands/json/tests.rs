@@ -99,6 +99,7 @@ fn vectors_take_the_bytes_of_their_numbers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn depth_length_and_work_are_bounded() {
     let mut bench = Bench::new();
     let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
@@ -147,6 +148,7 @@ fn a_command_that_fails_late_changes_nothing() {
 
 // Promise: json.md#limits
 #[test]
+#[ignore = "slow"]
 fn a_long_document_cannot_be_asked_for_without_end() {
     let mut bench = Bench::new();
     run(&mut bench, &["JSON.SET", "k", "$", &format!(r#""{}""#, "x".repeat(4 << 20))]);

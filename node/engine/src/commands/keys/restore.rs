@@ -651,6 +651,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn damaged_payloads_leave_a_sound_engine() {
         let (mut bench, keys) = filled();
         let mut contents: Vec<Vec<u8>> =

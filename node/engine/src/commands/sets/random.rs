@@ -223,6 +223,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_member_is_drawn_about_equally_often() {
         for len in [10, 300] {
             let mut bench = filled(len);

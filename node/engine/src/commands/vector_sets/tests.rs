@@ -70,6 +70,7 @@ fn any_vector(draws: &mut Draws) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_set_finds_the_nearest_after_changes_and_in_its_copies() {
     let seed = 5;
     println!("seed {seed}");

@@ -578,6 +578,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn who_is_not_asked_keeps_no_more_than_so_much() {
         let mut bench = Bench::new();
         bench.engine.watches().listen(EventClasses::STRING);

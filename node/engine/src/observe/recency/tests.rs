@@ -61,6 +61,7 @@ fn frequency_rises_with_use_and_falls_with_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flood_of_new_keys_does_not_wipe_out_what_was_used_often() {
     for policy in [RecencyPolicy::Frequency, RecencyPolicy::Blend] {
         let recency = Recency::default();
@@ -111,6 +112,7 @@ fn another_node_learns_the_uses_since_it_last_asked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_record_grows_with_the_keys_within_its_part_of_the_limit() {
     let mut bench = Bench::new();
     bench.engine.store_mut().set_limit_bytes(64 << 20);

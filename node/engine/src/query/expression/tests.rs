@@ -222,6 +222,7 @@ fn alike(one: &str, other: &str) -> bool {
 /// missing, the test is ignored.
 #[cairn_needs::needs(recordings)]
 #[test]
+#[ignore = "slow"]
 fn expressions_have_the_values_that_redisearch_computed() {
     let (mut compared, mut wrong) = (0, Vec::new());
     for line in crate::recordings::recorded("search") {

@@ -62,6 +62,7 @@ fn as_much_as_is_asked_for_goes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_that_may_go_goes_in_the_end_and_nothing_else() {
     for (name, policy) in EvictionPolicy::NAMES {
         let mut bench = filled(policy);
@@ -128,6 +129,7 @@ fn keys_with_one_tag_are_all_looked_at() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_used_often_stays() {
     for policy in
         [EvictionPolicy::AllKeysLfu, EvictionPolicy::VolatileLfu, EvictionPolicy::VolatileLrfu]
@@ -167,6 +169,7 @@ fn the_nearest_deadlines_go_first_over_all_databases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_key_goes_for_room_that_a_snapshot_sees() {
     for policy in EvictionPolicy::NAMES.map(|(_, policy)| policy) {
         let mut bench = filled(policy);
@@ -213,6 +216,7 @@ fn the_limit_is_an_operation() {
 
 /// A sample of five, or one window of the hand, would take the older of the warm keys too.
 #[test]
+#[ignore = "slow"]
 fn the_hand_passes_over_a_database_and_a_slot_whose_keys_are_all_warm() {
     let mut bench = Bench::new();
     for (db, name, keys) in [(1, "cold", 20_000), (0, "warm", 4000), (1, "{warm}", 4000)] {

@@ -9,7 +9,12 @@ use super::{MEMORY_LIMIT_BYTES, Server, eval};
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL...";
 
 #[test]
+#[ignore = "slow"]
 fn whatever_a_script_tries_it_ends() {
+    super::on_a_nodes_stack(run_attacks);
+}
+
+fn run_attacks() {
     // Each with the beginning of its reply.
     let rows = [
         // Loops, and what might catch their end.
@@ -182,6 +187,7 @@ fn end(rows: &[(&str, &str)], checks: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_is_given_back() {
     let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
     // Each takes most of what there is.

@@ -108,6 +108,15 @@ fn unescaped(line: &str) -> Vec<u8> {
 
 #[test]
 fn scripts_answer_as_redis_does() {
+    on_a_nodes_stack(compare_with_recorded_replies);
+}
+
+fn on_a_nodes_stack(test: fn()) {
+    let thread = std::thread::Builder::new().stack_size(super::STACK_BYTES).spawn(test);
+    thread.expect("a thread").join().expect("the test passes");
+}
+
+fn compare_with_recorded_replies() {
     let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
     let (mut wrong, mut rows) = (String::new(), 0);
     let mut lines = include_str!("redis.txt").lines().peekable();

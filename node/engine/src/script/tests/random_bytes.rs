@@ -84,6 +84,7 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_bytes_are_read_or_refused() {
     let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
     let script = "

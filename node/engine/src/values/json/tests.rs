@@ -53,6 +53,7 @@ fn coarse(value: &serde_json::Value) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn texts_are_taken_and_refused_as_another_parser_does() {
     let (mut draws, mut taken) = (Draws::new(1), 0);
     for _ in 0..60_000 {

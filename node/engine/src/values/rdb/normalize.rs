@@ -160,6 +160,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "slow"]
     fn narrow_back_lengths_of_every_type_are_widened_before_the_log() {
         for len in [122, 123, 16_377, 16_378, 16_379, 2_097_145, 2_097_146, 2_097_147] {
             for ((head, others), version) in TYPES.into_iter().zip([11, 12, 14, 15, 12, 14]) {

@@ -316,6 +316,7 @@ pub(crate) fn mutated(draws: &mut Draws, content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_is_refused_or_read_and_never_grows_without_end() {
     let mut refused = 0;
     for seed in 0..200_000 {

@@ -77,6 +77,7 @@ fn recall(index: Partitions, tree: &Tree<'_>, live: &[u32], nth: u32) -> Result<
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_grows_is_replaced_and_shrinks_to_nothing() {
     for (seed, metric) in [(0, Metric::L2), (1, Metric::InnerProduct), (2, Metric::Cosine)] {
         println!("seed {seed}");
@@ -110,6 +111,7 @@ fn an_index_grows_is_replaced_and_shrinks_to_nothing() {
 
 /// A change of these digests changes what log entries do: it needs a new version of the engine.
 #[test]
+#[ignore = "slow"]
 fn equal_huge_and_missing_numbers_give_the_same_bytes_everywhere() {
     let odd = |_: &Tree<'_>, id: VectorId, out: &mut Vec<f32>| {
         let sizes = [1.0, 1.0, 1.0, 0.0, 1e-42, 1e-20, 3e38, f32::INFINITY, f32::NAN, -f32::NAN];
@@ -152,6 +154,7 @@ fn the_rotation_keeps_distances_and_spreads_a_single_dimension() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_elements_are_errors_and_no_panics() {
     let index = index(Metric::L2);
     with_record(|edit| {

@@ -85,6 +85,7 @@ fn the_handler_goes_on_when_the_asker_gives_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn too_many_calls_are_full_at_once() {
     let mut options = options(1);
     options.limits.calls_max = 3;
@@ -276,6 +277,7 @@ fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way:
 
 /// QUIC by itself repeats a request up to as long after that as there was no way.
 #[test]
+#[ignore = "slow"]
 fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
     let (a, b) = (start(1), start(2));
     b.serve(obliging());
@@ -290,7 +292,7 @@ fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
         let since = Instant::now();
         let outcome = call.join().expect("a thread");
         // A little more silence, and the connection is given up.
-        assert!(outcome.is_ok(), "late: {outcome:?}");
+        assert!(outcome.is_ok(), "{outcome:?}");
         assert_eq!(outcome, answer_of_3());
         assert_in_time(since, Duration::from_millis(400));
     }
@@ -298,6 +300,7 @@ fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
 
 /// Whoever says how far the peers are has them connected to.
 #[test]
+#[ignore = "slow"]
 fn a_peer_on_another_continent_is_reached() {
     const ROUND_TRIP: Duration = Duration::from_millis(700);
     let near = options(1).limits;
@@ -312,7 +315,7 @@ fn a_peer_on_another_continent_is_reached() {
         let a = QuicTransport::start(Options { limits, ..options(1) }).expect("a transport");
         a.set_peer(NodeId(2), &between.to_string());
         let outcome = wait(a.call(Call { deadline: DEADLINE, ..ask() }));
-        assert!(outcome.is_ok() || !is_reached, "late: {outcome:?}");
+        assert!(outcome.is_ok() || !is_reached, "{outcome:?}");
         assert_eq!(outcome.is_ok(), is_reached);
     }
 }
@@ -331,7 +334,7 @@ fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
     let since = Instant::now();
     let long = on_its_way(&a, Call { deadline: DEADLINE * 2, ..ask() });
     eventually("it answers", || {
-        wait(a.call(brief(Class::Heartbeat))).expect("late: it has a connection of its own");
+        wait(a.call(brief(Class::Heartbeat))).expect("it has a connection of its own");
         std::thread::sleep(Duration::from_millis(50));
         wait(a.call(brief(Class::Replication))).is_ok()
     });
@@ -341,6 +344,7 @@ fn a_silent_connection_is_replaced_when_the_peer_answers_on_another() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_peer_that_vanishes_breaks_what_was_on_its_way() {
     let mut options = options(1);
     options.limits.idle_timeout = Duration::from_millis(800);
@@ -379,6 +383,7 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_during_restarts_are_answered_broken_or_unreachable() {
     let (a, b) = pair();
     let there = b.local_address();

@@ -182,6 +182,7 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
 /// address has eight.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
+#[ignore = "slow"]
 fn a_flood_of_handshakes_takes_a_bounded_place_and_is_counted() {
     let mut options = options(2);
     options.limits.handshake_timeout = Duration::from_millis(1500);

@@ -169,6 +169,7 @@ fn a_shard_that_is_forgotten_begins_anew_and_leaves_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn segments_are_used_again() {
     for (dir, kind) in dirs("recycle") {
         let opts = options(&dir, kind);

@@ -69,6 +69,7 @@ fn run_to(kind: LogKind, point: usize) -> (Rig, usize) {
 /// forgets what it failed to sync.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn every_persist_point_recovers_what_was_acknowledged() {
     for kind in KINDS {
         let (rig, points) = run_to(kind, usize::MAX);
@@ -217,6 +218,7 @@ fn shards_beyond_what_marks_can_hold_are_refused() {
 /// Every line of the log that syncs must be missed when it does not.
 // Promise: consistency.md#durability
 #[test]
+#[ignore = "slow"]
 fn each_line_that_syncs_is_needed() {
     let mut callers = std::collections::BTreeSet::new();
     for kind in KINDS {

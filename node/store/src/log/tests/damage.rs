@@ -88,6 +88,7 @@ fn flipped(sample: &Sample, name: &str, at: usize, bit: usize) -> CrashDisk {
 
 // Promise: failures.md#at-a-start
 #[test]
+#[ignore = "slow"]
 fn any_bit_before_the_last_batch_is_an_error_that_says_where() {
     let sample = sample();
     for (i, (name, end)) in sample.live.iter().enumerate() {

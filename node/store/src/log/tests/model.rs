@@ -2,8 +2,9 @@
 //!
 //! `CAIRN_SEED=n` runs one seed, `CAIRN_SEEDS=n` that many.
 
-use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit, seeds};
+use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit};
 use crate::log::*;
+use cairn_protocol::seeds::seeds;
 
 /// What a shard's log must be.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -372,6 +373,7 @@ fn random_lives_match_the_model() {
 
 /// Each of these is needed: some seed must go red without it.
 #[test]
+#[ignore = "slow"]
 fn taking_a_sync_out_is_caught() {
     for sync in [Sync::Batch, Sync::Opening, Sync::Dir, Sync::NewFile] {
         let red: Vec<_> = (0..600).filter_map(|seed| run(seed, Some(sync)).err()).collect();

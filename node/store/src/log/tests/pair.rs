@@ -253,7 +253,7 @@ fn sound(mem: &Arc<Mem>) -> Result<()> {
 #[test]
 fn pool_and_log_come_back_to_the_last_durable_entry() {
     let mut total = 0;
-    for seed in crate::log::crash_disk::seeds(2) {
+    for seed in cairn_protocol::seeds::seeds(2) {
         let granularity = [Granularity::Page, Granularity::CacheLine][seed as usize % 2];
         let tale = tale(seed, |published| published.purge_upto);
         let (images, wrong) = tale.judge(granularity, &mut Rng(seed));

@@ -103,6 +103,7 @@ fn settled_bytes(store: &mut Store, committer: &mut Committer) -> u64 {
 
 // Promise: databases.md#what-it-costs
 #[test]
+#[ignore = "slow"]
 fn forks_take_what_differs_and_give_it_back() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
@@ -149,6 +150,7 @@ fn evacuation_copies_nothing_that_forks_share() {
 
 // Promise: databases.md#what-it-costs
 #[test]
+#[ignore = "slow"]
 fn a_database_of_ten_keys_takes_less_than_a_kilobyte() {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(CAPACITY))));
     let (mut store, mut committer, _) = Store::open(mem, &OPTIONS).unwrap();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairn_protocol::database::MEMBERS;
+use cairn_protocol::seeds::seeds;
 use cairn_protocol::slot::SLOTS;
 use cairn_store::{Db, Facts};
 
@@ -17,7 +18,7 @@ fn neighbour(number: u64) -> Db {
 // Promise: databases.md#numbers
 #[test]
 fn no_number_is_given_twice_however_a_family_ends() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         println!("seed {seed}");
         let (mut here, mut draws, mut given) = (bench(), Draws::new(seed), BTreeSet::new());
         for _ in 0..300 {

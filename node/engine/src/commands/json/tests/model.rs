@@ -1,5 +1,6 @@
 //! Random writes to short and long documents, against a tree of values that knows no bytes and no parts.
 
+use cairn_protocol::seeds::seeds;
 use cairn_store::Db;
 
 use super::{run, text_of};
@@ -262,7 +263,7 @@ fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
 #[test]
 fn documents_are_what_their_model_is() {
     let (mut whole, mut cut) = (0, 0);
-    for seed in 0..24 {
+    for seed in seeds(24) {
         let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
         let bytes = [200, 3000, 30_000, 120_000][seed as usize % 4];
         let mut model = Model::Object(
@@ -300,5 +301,9 @@ fn documents_are_what_their_model_is() {
             assert!(text_of(&mut bench, key, ".") == model.text(), "seed {seed}: {key}");
         }
     }
-    assert!(whole > 1000 && cut > 1000, "{whole} steps on whole documents, {cut} on cut ones");
+    let is_covered = whole > 1000 && cut > 1000;
+    assert!(
+        is_covered || seeds(24).count() < 24,
+        "{whole} steps on whole documents, {cut} on cut ones"
+    );
 }

@@ -244,6 +244,7 @@ const UNBROKEN: &str = "a write that changes nothing breaks no WATCH here";
 
 #[cairn_needs::needs(recordings)]
 #[test]
+#[ignore = "slow"]
 fn replies_are_those_of_redisjson() {
     let lines = recorded("json");
     let (mut scripts, mut counts) = (Scripts::new(64 << 20), BTreeMap::<_, u32>::new());

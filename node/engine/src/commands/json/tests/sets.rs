@@ -11,6 +11,7 @@ fn mset(sets: &[(String, String)]) -> Vec<&str> {
 
 /// Before the switch each value is set by itself, so that engine is the judge.
 #[test]
+#[ignore = "slow"]
 fn values_that_are_set_together_leave_what_they_would_one_by_one() {
     let values =
         ["1", "2.5", r#""x""#, "{}", "[1,2,3]", "[[],{}]", r#"{"a":{"b":[0,1]},"c":null}"#];
@@ -41,6 +42,7 @@ fn values_that_are_set_together_leave_what_they_would_one_by_one() {
 /// One by one these would step over billions of members.
 // Promise: json.md#what-a-change-costs
 #[test]
+#[ignore = "slow"]
 fn many_values_for_one_document_take_one_pass() {
     let (mut bench, count) = (Bench::new(), 50_000);
     let zeros = vec!["0"; count].join(",");

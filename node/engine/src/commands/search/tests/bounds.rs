@@ -71,6 +71,7 @@ fn a_step_gives_back_what_it_has_freed() {
 /// In quadratic time each of these would take billions of steps.
 // Promise: search.md#limits
 #[test]
+#[ignore = "slow"]
 fn steps_take_time_in_proportion_to_their_number_and_their_texts() {
     let mut bench = with_text(&"x".repeat(1 << 18));
     let steps: String =

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use cairn_protocol::resp::Writer;
+use cairn_protocol::seeds::seeds;
 use cairn_store::Db;
 
 use crate::base::seed::{At, Draws};
@@ -49,6 +50,7 @@ pub(super) fn count(bench: &mut Bench, query: &str) -> String {
 
 // Promise: search.md#when-something-is-missing
 #[test]
+#[ignore = "slow"]
 fn a_slice_that_was_chosen_before_a_change_leaves_no_key_out() {
     let cases: [(&[&str], &[&str]); 4] = [
         (&[], &["FT.ALTER i SCHEMA ADD u TAG"]),
@@ -171,6 +173,7 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_definition_is_parsed_when_it_changes_and_not_for_other_commands() {
     const INDEXES: usize = 200;
     for db in [Db(0), Db(42)] {
@@ -256,8 +259,7 @@ fn try_out(bench: &mut Bench, db: Db, lines: &[String]) {
 // Promise: search.md#the-index-is-part-of-the-data
 #[test]
 fn every_index_agrees_with_its_keys_whatever_happens_while_it_fills() {
-    let seeds = std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(6);
-    for seed in 0..seeds {
+    for seed in seeds(6) {
         println!("seed {seed}");
         let (mut draws, mut leader, mut replica) = (Draws::new(seed), Bench::new(), Bench::new());
         let mut proposed = VecDeque::new();
@@ -329,6 +331,7 @@ fn set_limit(bench: &mut Bench, bytes: u64) {
 
 // Promise: search.md#when-something-is-missing
 #[test]
+#[ignore = "slow"]
 fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
     for db in [Db(0), Db(42)] {
         let mut bench = with_wide_index(db, 2 << 20, &[1, 1000, 40]);
@@ -342,6 +345,7 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
 
 /// Each word moves, so all entries are made anew.
 #[test]
+#[ignore = "slow"]
 fn a_large_document_stays_in_its_index_when_its_first_word_goes() {
     let mut bench = with_keys(true, Db(0), 0);
     set_limit(&mut bench, 16 << 20);
@@ -368,6 +372,7 @@ fn a_document_that_was_left_out_stays_out_when_a_part_of_it_goes() {
 
 // Promise: search.md#when-something-is-missing
 #[test]
+#[ignore = "slow"]
 fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
     for db in [Db(0), Db(42)] {
         let mut bench = with_wide_index(db, 1 << 20, &[100; 20]);
@@ -387,6 +392,7 @@ fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_index_of_a_snapshot_stays_near_the_limit_of_its_family() {
     let mut bench = with_wide_index(Db(42), 1 << 20, &[100; 40]);
     say(&mut bench, "CAIRN.DB SNAPSHOT s");
@@ -397,6 +403,7 @@ fn the_index_of_a_snapshot_stays_near_the_limit_of_its_family() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_evicted_document_counts_with_its_share_of_the_index() {
     let rules = Eviction { policy: EvictionPolicy::AllKeysLru, samples: 5 };
     for db in [Db(0), Db(42)] {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cairn_protocol::command::resolve;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Writer};
+use cairn_protocol::seeds::seeds;
 use cairn_store::{Db, Type};
 
 use super::{index_all, run};
@@ -146,9 +147,7 @@ fn words(command: &str) -> Vec<String> {
 
 #[test]
 fn a_search_finds_what_a_look_at_all_keys_finds() {
-    let seeds =
-        std::env::var("CAIRN_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(10);
-    for seed in 0..seeds {
+    for seed in seeds(10) {
         println!("seed {seed}");
         let (mut draws, mut bench) = (Draws::new(seed), Bench::new());
         for step in 0..1000 {

@@ -6,6 +6,7 @@ use cairn_protocol::command::resolve;
 use cairn_protocol::ids::ShardId;
 use cairn_protocol::op::encode_op;
 use cairn_protocol::resp::{Argv, Proto, Writer};
+use cairn_protocol::seeds::seeds;
 use cairn_protocol::slot_map::{Run, Unit};
 use cairn_store::{Db, Pin};
 
@@ -270,10 +271,6 @@ fn any_write(draws: &mut Draws, db: Db) -> String {
     }
 }
 
-pub(super) fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("CAIRN_SEEDS").ok().and_then(|it| it.parse().ok()).unwrap_or(6)
-}
-
 fn assert_right(cluster: &mut Cluster) {
     for shard in &mut cluster.shards {
         fill_all(shard);
@@ -284,7 +281,7 @@ fn assert_right(cluster: &mut Cluster) {
 // Promise: search.md#several-shards
 #[test]
 fn definitions_change_as_on_one_shard_while_keys_move() {
-    for seed in seeds() {
+    for seed in seeds(6) {
         println!("seed {seed}");
         let (mut draws, mut cluster, mut whole) = (Draws::new(seed), Cluster::new(), Bench::new());
         let mut client = None::<Client>;
@@ -325,7 +322,7 @@ fn definitions_change_as_on_one_shard_while_keys_move() {
 // Promise: search.md#several-shards
 #[test]
 fn changes_that_cross_leave_all_shards_alike() {
-    for seed in seeds() {
+    for seed in seeds(6) {
         println!("seed {seed}");
         let (mut draws, mut cluster) = (Draws::new(seed), Cluster::new());
         let mut clients = Vec::<Client>::new();

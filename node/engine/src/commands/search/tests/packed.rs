@@ -1,9 +1,9 @@
 //! An index whose postings are packed answers as one does that keeps each by itself.
 
+use cairn_protocol::seeds::seeds;
 use cairn_store::{Db, Store};
 
 use super::filling::wrong;
-use super::moves::seeds;
 use super::run;
 use crate::base::seed::Draws;
 use crate::commands::test::Bench;
@@ -93,8 +93,9 @@ fn size(bench: &Bench, index: &[u8]) -> (u64, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_forms_answer_alike_while_segments_are_merged_and_changed() {
-    for seed in seeds().step_by(10) {
+    for seed in seeds(6).step_by(10) {
         println!("seed {seed}");
         let (mut draws, mut bench, mut keys) = (Draws::new(seed), with_both(), 1);
         let empty = size(&bench, b"new");

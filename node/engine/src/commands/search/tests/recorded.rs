@@ -167,6 +167,7 @@ fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> 
 
 #[cairn_needs::needs(recordings)]
 #[test]
+#[ignore = "slow"]
 fn searches_answer_what_redisearch_has_answered() {
     let (_, other) = replay("ft.search", agree);
     assert!(other.is_empty(), "{} replies differ", other.len());
@@ -174,6 +175,7 @@ fn searches_answer_what_redisearch_has_answered() {
 
 #[cairn_needs::needs(recordings)]
 #[test]
+#[ignore = "slow"]
 fn aggregations_compute_what_redisearch_has_computed() {
     let (_, other) = replay("ft.aggregate", |words, ours, theirs| {
         let is_sorted = words.iter().any(|word| word.eq_ignore_ascii_case(b"sortby"));

@@ -4,6 +4,8 @@ mod approximate;
 
 use std::collections::BTreeMap;
 
+use cairn_protocol::seeds::seeds;
+
 use super::{check, index_all, run};
 use crate::base::seed::Draws;
 use crate::commands::test::Bench;
@@ -100,9 +102,7 @@ impl Model {
 
 #[test]
 fn the_nearest_are_those_that_a_look_at_all_vectors_finds() {
-    let seeds =
-        std::env::var("CAIRN_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(36);
-    for seed in 0..seeds {
+    for seed in seeds(36) {
         println!("seed {seed}");
         let draws = &mut Draws::new(seed);
         let (element, metric) =

@@ -157,6 +157,7 @@ fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
 
 #[cairn_needs::needs(recordings)]
 #[test]
+#[ignore = "slow"]
 fn queries_find_what_redisearch_found() {
     let lines = recorded("search");
     let mut indexes = BTreeMap::new();

@@ -92,6 +92,7 @@ fn length_depth_and_parts_have_bounds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_text_makes_the_parser_panic() {
     let parts = [
         "a",

@@ -52,6 +52,7 @@ fn recall(bench: &mut Bench, query: &str, offset: f32) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn most_neighbours_are_found_whatever_happens_to_the_keys() {
     let (bench, draws) = (&mut Bench::new(), &mut Draws::new(1));
     for step in 0..3600 {
@@ -103,6 +104,7 @@ fn most_neighbours_are_found_whatever_happens_to_the_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vectors_that_their_codes_cannot_tell_apart_are_searched_exactly() {
     let (bench, draws) = (&mut Bench::new(), &mut Draws::new(2));
     say(bench, CREATE);
@@ -123,6 +125,7 @@ fn the_check_finds_partitions_that_differ_from_the_codes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_vectors_bring_advice_also_beside_an_empty_field() {
     let (bench, field) = (&mut Bench::new(), "VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
     say(bench, &format!("FT.CREATE i ON JSON SCHEMA $.v[*] AS größe {field} $.w AS w {field}"));
