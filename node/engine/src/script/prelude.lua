@@ -286,7 +286,7 @@ function string.gmatch(...)
   local at = 0
 
   local function give(from, to, ...)
-    if not from then return nil end
+    if not from then return end
     at = to > from and to or to + 1
     return ...
   end
