@@ -65,10 +65,11 @@ fn main() {
     let mut rows = Vec::new();
     for fault in faults {
         let (name, rounds) = (fault.full_name(), wanted.rounds.unwrap_or(fault.rounds));
-        match has_namespaces().and_then(|()| (fault.available)()) {
-            Ok(()) => rows.push(run(name, rounds, || fault.run(seed, rounds))),
-            Err(reason) => eprintln!("{name} skipped: {reason}"),
-        }
+        rows.push(run(name, rounds, || {
+            has_namespaces()?;
+            (fault.available)()?;
+            fault.run(seed, rounds)
+        }));
     }
     if has_tenants {
         let plan = Plan { seed, rounds: wanted.rounds.unwrap_or(TENANTS_ROUNDS), documents };

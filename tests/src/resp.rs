@@ -21,6 +21,16 @@ impl Reply {
         matches!(self, Reply::Line(b'-', _) | Reply::Bulk(b'!', _))
     }
 
+    /// For polling: true on success, and false on an error that contains `transient`.
+    ///
+    /// # Panics
+    /// On any other error.
+    #[track_caller]
+    pub fn is_past(&self, transient: &str) -> bool {
+        assert!(!self.is_error() || self.text().contains(transient), "{self:?}");
+        !self.is_error()
+    }
+
     /// Is it the null of either protocol?
     pub fn is_null(&self) -> bool {
         matches!(self, Reply::Line(b'_', _) | Reply::Bulk(_, None) | Reply::List(_, None))

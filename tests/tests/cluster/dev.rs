@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_tests::cluster::call_ok;
 use cairn_tests::node::binary;
+use cairn_tests::node_log::NodeLog;
 use cairn_tests::ports::{self, PEERS_ABOVE};
 use cairn_tests::process;
 use cairn_tests::scratch::{Medium, Scratch};
@@ -47,6 +48,14 @@ fn is_there(pid: u32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
+/// Fails if one of the three nodes has logged a fault.
+fn check_logs(dir: &Path) {
+    for number in 1..=3 {
+        let log = std::fs::File::open(dir.join(format!("node-{number}.log")));
+        drop(NodeLog::collect(log.expect("a node's log"), &[]));
+    }
+}
+
 fn assert_gone(pids: &[u32]) {
     pids.iter().for_each(|pid| assert!(!is_there(*pid), "{pid} is left behind"));
 }
@@ -81,6 +90,7 @@ fn one_command_runs_three_nodes_and_ctrl_c_ends_them() {
     process::signal(again.id(), "HUP");
     assert!(process::wait(&mut again, PATIENCE).is_some_and(|status| status.success()));
     assert_gone(&pids(&lines));
+    check_logs(scratch.path());
 }
 
 #[test]
@@ -101,6 +111,7 @@ fn one_node_grows_into_three_and_none_outlives_the_command() {
     let (child, lines) = dev(scratch.path(), base, "3");
     assert_eq!(call_ok(address(2), &["GET", "key"]).text(), "of one");
     end(child, "KILL", &lines);
+    check_logs(scratch.path());
     let said = dev_in_vain(scratch.path(), base, &["--nodes", "1"]);
     assert!(said.contains("--nodes 3"), "{said}");
 }

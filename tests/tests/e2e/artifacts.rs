@@ -370,14 +370,12 @@ fn files_follow_their_keys_to_other_nodes_and_into_a_backup() {
     let (address, numbers) = (cluster.node(0).address(), 1..=12);
     call_ok(address, &["SET", "a", "1"]);
     let seal = |number: u64| {
-        let sealed = || {
-            put(
-                &mut cluster.node(number as usize % 3).connect(),
-                &number.to_string(),
-                &content(number),
-            )
-        };
-        assert!(eventually(PATIENCE, || sealed().is_ok()));
+        put(
+            &mut cluster.node(number as usize % 3).connect(),
+            &number.to_string(),
+            &content(number),
+        )
+        .expect("it is sealed");
     };
     (1..=4).for_each(seal);
     let whole = back_up(address, kept.path());

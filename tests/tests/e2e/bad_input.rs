@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_tests::cluster::{DISCONNECTED, call_retrying};
 use cairn_tests::node::{Node, NodeOptions, lone_node};
 use cairn_tests::process;
 use cairn_tests::resp::Conn;
@@ -295,10 +296,7 @@ fn more_clients_than_allowed_are_told_so() {
     held.iter_mut().for_each(|conn| drop(conn.call(&["PING"]).expect("a reply")));
     assert_eq!(answer(&node, b""), "-ERR max number of clients reached\r\n");
     held.pop();
-    let free = process::eventually(Duration::from_secs(5), || {
-        Conn::open(node.address()).and_then(|mut c| c.call(&["PING"])).is_ok_and(|r| !r.is_error())
-    });
-    assert!(free, "a place that became free is not given");
+    call_retrying(node.address(), &["ERR max number of clients", DISCONNECTED], &["PING"]);
 }
 
 /// When the pool is full, writes answer OOM, reads and deletes work, and deletes make room.
@@ -328,7 +326,7 @@ fn a_full_pool_refuses_writes_and_takes_deletes() {
     }
     let again = process::eventually(Duration::from_secs(10), || {
         let reply = conn.call(&[b"SET".as_slice(), b"again", &value]).expect("a reply");
-        !reply.is_error()
+        reply.is_past("OOM")
     });
     assert!(again, "deletes make no room");
     let node = node.kill9().start();

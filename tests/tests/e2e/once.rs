@@ -267,7 +267,10 @@ fn a_new_user_gets_no_replies_of_a_deleted_one_with_its_name() {
     let name = ("id", now_us(first));
     let ask = |at, user: &str, password: &str, command: &str| {
         let mut conn = open(at, PATIENCE).unwrap();
-        assert!(eventually(PATIENCE, || !conn.call(&["AUTH", user, password]).unwrap().is_error()));
+        assert!(eventually(PATIENCE, || conn
+            .call(&["AUTH", user, password])
+            .unwrap()
+            .is_past("WRONGPASS")));
         send(&mut conn, name, command)
     };
     let make = |password| call_ok(first, &["ACL", "SETUSER", "ada", "on", password, "~*", "+@all"]);

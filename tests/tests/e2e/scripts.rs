@@ -364,11 +364,7 @@ fn a_leader_with_an_endless_script_is_replaced() {
         cluster.stop(leader);
         drop(endless.join());
     });
-    assert!(eventually(Duration::from_secs(10), || {
-        Conn::open(other).is_ok_and(|mut conn| {
-            conn.call(&["SET", "k", "w"]).is_ok_and(|reply| !reply.is_error())
-        })
-    }));
+    call_ok(other, &["SET", "k", "w"]);
     assert!(call_ok(other, &["EXISTS", "half"]).int() == Some(0));
     cluster.up(leader);
     cluster.assert_equal();

@@ -53,10 +53,7 @@ fn note(n: i64) -> String {
 /// Writes half of the documents before the index and half after it.
 fn fill(address: SocketAddr) {
     (0..DOCUMENTS / 2).for_each(|n| drop(ask(address, &note(n))));
-    let is_there = |reply: Reply| !reply.is_error() || reply.text().ends_with("already exists");
-    assert!(eventually(PATIENCE, || {
-        open(address, PATIENCE).and_then(|mut conn| conn.call(&words(CREATE))).is_ok_and(is_there)
-    }));
+    ask(address, CREATE);
     (DOCUMENTS / 2..DOCUMENTS).for_each(|n| drop(ask(address, &note(n))));
     assert!(eventually(PATIENCE, || count(address) == DOCUMENTS));
 }

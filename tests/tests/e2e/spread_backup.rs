@@ -255,14 +255,14 @@ fn a_backup_whose_taker_dies_leaves_nothing_behind() {
     // From another node: it needs the same pools.
     let begin = |at: usize| {
         let mut conn = cluster.node(at).connect();
-        !conn.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_error()
+        conn.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_past("another backup")
     };
     assert!(eventually(Duration::from_secs(10), || begin(1)));
     assert!(eventually(Duration::from_secs(10), || begin(0)));
     // The node that was asked dies with its taker's backup.
     let mut taker = open(cluster.node(2).address(), PATIENCE).expect("it listens");
     assert!(eventually(Duration::from_secs(10), || {
-        !taker.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_error()
+        taker.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_past("another backup")
     }));
     cluster.kill9(2);
     cluster.up(2);

@@ -139,7 +139,9 @@ fn artifacts_and_their_drafts_count() {
     assert!(account(op, "a", "buffer-bytes") >= 600_000);
     check(a, &[("CAIRN.CREATE k 600000", "OOM*")]);
     drop(local);
-    assert!(eventually(PATIENCE, || put(a, "k", &bytes).is_ok()));
+    assert!(eventually(PATIENCE, || put(a, "k", &bytes)
+        .inspect_err(|error| assert!(error.to_string().starts_with("OOM"), "{error}"))
+        .is_ok()));
     assert!(held(a) > 600_000 && repeat(a, "COPY k c#", 5) >= 4);
     repeat(a, "DEL c0; CAIRN.DB SNAPSHOT s; DEL k", 1);
     assert!(eventually(PATIENCE, || held(a) > 600_000));

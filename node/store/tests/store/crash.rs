@@ -59,7 +59,7 @@ const DRAWN: u64 = 60;
 #[ignore = "slow"]
 fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
     let (mut moments, mut images) = (0, 0);
-    for seed in 0..times() {
+    for seed in cairn_protocol::seeds::seeds(1) {
         let story = large::history(seed);
         for granularity in [Granularity::Page, Granularity::CacheLine] {
             let stride = (story.trace.events.len() as u64 / DRAWN).max(1);

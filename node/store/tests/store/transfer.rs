@@ -273,8 +273,8 @@ fn forged_chunks_are_refused_or_make_no_pool() {
     let export = store.export();
     let (head, good) = (export.head().clone(), chunks(&export, &store));
     let (mut refused, mut unsound, mut harmless) = (0, 0, 0);
-    let one = std::env::var("CAIRN_SEED").ok().and_then(|seed| seed.parse().ok());
-    for seed in one.map_or(0..150, |seed: u64| seed..seed + 1) {
+    let seeds = cairn_protocol::seeds::exactly(150);
+    for seed in seeds.clone() {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let mut rng = Rng(seed);
         let incoming = dir.file("incoming");
@@ -303,7 +303,7 @@ fn forged_chunks_are_refused_or_make_no_pool() {
         }
     }
     println!("{refused} chunks refused, {unsound} pools refused, {harmless} pools arrived");
-    assert!(one.is_some() || refused > 20 && unsound > 20);
+    assert!(seeds.count() == 1 || refused > 20 && unsound > 20);
 }
 
 #[test]

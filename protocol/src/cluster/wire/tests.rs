@@ -34,11 +34,11 @@ fn reply_bytes(reply: &Reply) -> Bytes {
 
 /// Random tests try `CAIRN_SEEDS` times a small number of cases, drawn from `CAIRN_SEED`.
 fn runner() -> TestRunner {
-    let number = |name| std::env::var(name).ok().and_then(|s| s.parse().ok()).unwrap_or(1u64);
-    println!("CAIRN_SEED={}", number("CAIRN_SEED"));
+    let seeds = crate::seeds::seeds(1);
+    println!("CAIRN_SEED={}", seeds.start);
     TestRunner::new(Config {
-        cases: 256 * number("CAIRN_SEEDS") as u32,
-        rng_seed: RngSeed::Fixed(number("CAIRN_SEED")),
+        rng_seed: RngSeed::Fixed(seeds.start),
+        cases: 256 * crate::seeds::setting("CAIRN_SEEDS").unwrap_or(1),
         failure_persistence: None,
         ..Config::default()
     })

@@ -77,7 +77,7 @@ def insist(call):
     while True:
         try:
             return call()
-        except redis.RedisError:
+        except redis.ConnectionError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(0.05)
