@@ -105,7 +105,7 @@ class Nodes:
             process.wait()
         for log in self._directory.glob("*.log"):
             text = log.read_text(errors="replace")
-            assert " panicked" not in text and " is void" not in text, text
+            assert not any(fault in text for fault in (" panicked", " is void")), text
 
 
 def _leads(port: int) -> bool:
