@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_store::layout::backup::moment;
 use cairn_store::{PoolOptions, Store};
-use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, layout, open};
+use cairn_tests::cluster::{Cluster, SECRET, await_spread, call_ok, call_retrying, layout, open};
 use cairn_tests::moment::{Writers, assert_one_moment_over_shards};
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::ports::{self, PEERS_ABOVE};
@@ -209,7 +209,12 @@ fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
     for shards in [3, 6, 9] {
         let spreading = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(150));
-            call_ok(address, &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()]);
+            // A backup of several shards begins with a snapshot.
+            call_retrying(
+                address,
+                &["ERR there are snapshots"],
+                &["CAIRN.CLUSTER", "SHARDS", &shards.to_string()],
+            );
             await_spread(address, shards, PATIENCE);
         });
         let before = taken.len();

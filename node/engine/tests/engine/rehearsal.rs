@@ -10,13 +10,34 @@ use super::requests::{Style, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
 
+/// A poll of a consumer group that found nothing. It changes the consumer's time in the trial, but is not logged: the
+/// engine keeps that time beside the pool.
+struct IdlePoll {
+    words: Vec<Vec<u8>>,
+    hash_before: u64,
+}
+
+impl IdlePoll {
+    /// All that clients can see of the streams that it names.
+    fn streams(&self, replica: &Replica) -> Vec<u8> {
+        let (mut replies, at) = (Vec::new(), At { now_ms: replica.now_ms, seed: 0 });
+        for key in &self.words {
+            let words: [&[u8]; 6] = [b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"];
+            let (argv, w) = (Argv::from(&words[..]), &mut Writer::new(&mut replies, Proto::Resp2));
+            replica.engine.read(resolve(argv).unwrap(), Db(0), argv, &at, w).unwrap();
+        }
+        replies
+    }
+}
+
 /// Begins a trial, and executes up to `most` random commands in it; the replies of those that were recorded.
+/// An idle poll ends the commands.
 fn rehearse(
     replica: &mut Replica,
     rng: &mut Rng,
     most: u64,
     seed: u64,
-) -> (Rehearsal, Vec<Vec<u8>>) {
+) -> (Rehearsal, Vec<Vec<u8>>, Option<IdlePoll>) {
     let style = Style { keys: 4, members: 200, typical: 40, now_ms: START_MS };
     let style = if rng.one_in(8) { style } else { Style { members: 12, typical: 4, ..style } };
     // Of an operation that an entry begins with.
@@ -37,13 +58,17 @@ fn rehearse(
             continue;
         }
         let recorded = rehearsal.operations().len();
+        let is_poll = matches!(spec.name, "xreadgroup" | "xclaim" | "xautoclaim");
+        let hash_before = is_poll.then(|| hash(replica));
         let mut w = Writer::new(&mut reply, Proto::Resp2);
         rehearsal.execute(&mut replica.engine, spec, Db(0), argv, &mut w).unwrap();
         if rehearsal.operations().len() > recorded {
             told.push(reply);
+        } else if let Some(hash_before) = hash_before.filter(|it| *it != hash(replica)) {
+            return (rehearsal, told, Some(IdlePoll { words, hash_before }));
         }
     }
-    (rehearsal, told)
+    (rehearsal, told, None)
 }
 
 fn hash(replica: &Replica) -> u64 {
@@ -59,8 +84,9 @@ fn what_was_rehearsed_leaves_no_trace_and_is_what_is_done() {
         for step in 0..400 {
             replica.now_ms += rng.below(3);
             let before = hash(&replica);
-            let (rehearsal, told) = rehearse(&mut replica, &mut rng, 12, step);
-            let rehearsed = hash(&replica);
+            let (rehearsal, told, poll) = rehearse(&mut replica, &mut rng, 12, step);
+            let rehearsed = poll.as_ref().map_or_else(|| hash(&replica), |it| it.hash_before);
+            let polled = poll.as_ref().map(|it| it.streams(&replica));
             replica.engine.end_trial().unwrap();
             assert_eq!(hash(&replica), before, "seed {seed}, step {step}: a trace");
             if rng.one_in(20) {
@@ -72,6 +98,10 @@ fn what_was_rehearsed_leaves_no_trace_and_is_what_is_done() {
                 hash(&replica),
                 rehearsed,
                 "seed {seed}, step {step}: not what was rehearsed"
+            );
+            assert!(
+                poll.map(|it| it.streams(&replica)) == polled,
+                "seed {seed}, step {step}: a poll is lost"
             );
             let head = format!("*{}\r\n", told.len()).into_bytes();
             assert_eq!(reply, [head, told.concat()].concat(), "seed {seed}, step {step}");
@@ -93,7 +123,7 @@ fn a_trial_that_is_kept_is_what_a_replay_makes_of_its_entry() {
         let (mut rng, mut replica) = (Rng(seed), Replica::new(START_MS));
         for step in 0..400 {
             replica.now_ms += rng.below(3);
-            let (rehearsal, _) = rehearse(&mut replica, &mut rng, 6, step);
+            let (rehearsal, ..) = rehearse(&mut replica, &mut rng, 6, step);
             let encode = |out: &mut Vec<u8>| encode_exec(out, rehearsal.operations());
             if rehearsal.is_final() && replica.engine.may_keep_trial() {
                 replica.keep(encode, step);
