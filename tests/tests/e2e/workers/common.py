@@ -56,14 +56,23 @@ def half_way():
         sys.stdin.readline()
 
 
+def is_expected(error):
+    """Whether `error`, or one that it wraps, is a lost connection in a run that kills the server."""
+    while error and not isinstance(error, redis.ConnectionError):
+        error = error.__cause__ or error.__context__
+    return TROUBLE and error is not None
+
+
 def wait_for(condition, what):
-    """Repeats a condition until it holds, whatever it raises until then."""
+    """Polls a condition until it holds."""
     deadline, reason = time.monotonic() + PATIENCE_S, None
     while time.monotonic() < deadline:
         try:
             if found := condition():
                 return found
         except Exception as error:
+            if not is_expected(error):
+                raise
             reason = error
         time.sleep(0.02)
     sys.exit(f"not within {PATIENCE_S} s: {what} ({reason!r})")
@@ -90,8 +99,8 @@ async def insist_awaiting(call):
         try:
             return await call()
         except Exception as error:
-            if not TROUBLE or time.monotonic() > deadline:
-                raise RuntimeError("the server takes nothing") from error
+            if not is_expected(error) or time.monotonic() > deadline:
+                raise
         await asyncio.sleep(0.05)
 
 
