@@ -1,4 +1,5 @@
-//! Counts ten times a second. Give it the URL of a cluster, and kill or pause nodes meanwhile.
+//! Increments a counter ten times a second. Pass a cluster URL, then kill or pause nodes to test
+//! failover.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ async fn main() -> Result<(), Error> {
     loop {
         match client.incr("counter").await {
             Ok(count) => println!("{count}"),
-            // Only Cairn lets the library repeat a write that may have been executed.
+            // A write with an unknown outcome is retried only against Cairn, which deduplicates it.
             Err(error @ Error::ConnectionLost(_)) => eprintln!("{error}"),
             Err(error) => return Err(error),
         }

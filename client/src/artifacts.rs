@@ -1,4 +1,5 @@
-//! Files under keys. Their bytes travel on dedicated connections, so that they hold up nobody.
+//! Artifacts: files stored under keys. Transfers use dedicated connections to avoid head-of-line
+//! blocking.
 
 use std::io;
 use std::path::{self, Path};
@@ -19,19 +20,19 @@ const PIECE_BYTES: u64 = 4 << 20;
 pub struct Artifact {
     client: Client,
     key: Vec<u8>,
-    /// Differs for each artifact that is put.
+    /// Unique for each stored artifact.
     pub id: String,
-    /// Its length.
+    /// Size in bytes.
     pub len_bytes: u64,
-    /// zlib's checksum of its bytes.
+    /// CRC-32 of the contents, as computed by zlib.
     pub crc32: u32,
 }
 
 /// # Errors
 /// All methods: see [`Error`].
 impl Client {
-    /// Stores all of `source`, which must have `len_bytes`, as the key's artifact. Nobody sees a part
-    /// of it. Since `source` is read once, a lost node is an error once the first bytes are sent.
+    /// Atomically stores `source`, which must be `len_bytes` long, as the key's artifact. `source`
+    /// is read only once, so losing the node after the first bytes are sent is an error.
     pub async fn put_artifact(
         &self,
         key: impl AsRef<[u8]>,
@@ -61,7 +62,7 @@ impl Client {
         self.call_slow(Cmd::new("CAIRN.ADOPT").arg(key).arg(file.as_encoded_bytes())).await
     }
 
-    /// CAIRN.STAT: the artifact that the key holds now.
+    /// CAIRN.STAT: returns the key's current artifact.
     pub async fn artifact(&self, key: impl AsRef<[u8]>) -> Result<Option<Artifact>, Error> {
         let stat: Option<Pairs<String, Value>> =
             self.call(Cmd::new("CAIRN.STAT").arg(&key)).await?;
@@ -77,7 +78,7 @@ impl Client {
         }))
     }
 
-    /// An early return closes the connection, and the node then drops the draft.
+    /// An early return closes the connection, which makes the node discard the partial upload.
     async fn upload(
         &self,
         key: &[u8],
@@ -115,14 +116,14 @@ impl Client {
 /// # Errors
 /// All methods: see [`Error`]. The code is `CHANGED` if the key no longer holds this artifact.
 impl Artifact {
-    /// CAIRN.READ: `count` bytes, 64 MiB at most, or fewer at the artifact's end.
+    /// CAIRN.READ: reads `count` bytes (at most 64 MiB), or fewer at the end of the artifact.
     pub async fn read_at(&self, offset: u64, count: u64) -> Result<Vec<u8>, Error> {
         let cmd = Cmd::new("CAIRN.READ").arg(&self.key).uint(offset).uint(count);
         let bytes: Option<_> = self.client.call_slow(cmd.arg("ID").arg(&self.id)).await?;
         bytes.ok_or_else(|| Error::Server("CHANGED the artifact was deleted".into()))
     }
 
-    /// Writes all bytes to `sink`, and flushes it. With failover this goes on at the next node.
+    /// Writes the contents to `sink` and flushes it. After a failover, resumes on the next node.
     pub async fn copy_to(&self, mut sink: impl AsyncWrite + Unpin) -> Result<(), Error> {
         let mut offset = 0;
         while offset < self.len_bytes {

@@ -1,4 +1,4 @@
-//! Reads that are answered from memory until the server invalidates their keys.
+//! Client-side caching: reads are served from memory until the server invalidates their keys.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,10 @@ use crate::reply::{FromValue, read};
 use crate::request::Request;
 use crate::retry::{Attempts, Effect};
 
-/// A node that is cut off from its cluster answers pings, and hears of no changes.
+/// Bounds staleness: a partitioned node still answers pings, but sends no invalidations.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// A [cache](crate#a-cache-in-the-client) of one database. Its clones share the replies.
+/// A [cache](crate#a-cache-in-the-client) of one database. Clones share the cached replies.
 #[derive(Clone, Debug)]
 pub struct Cache {
     client: Client,
@@ -42,7 +42,7 @@ impl Cache {
         self.call(Cmd::new("GET").arg(key)).await
     }
 
-    /// Answers a read of one key. A command that cannot be cached is an [`Error::Usage`].
+    /// Runs a single-key read through the cache. An uncacheable command is an [`Error::Usage`].
     pub async fn call<T: FromValue>(&self, mut cmd: Cmd) -> Result<T, Error> {
         cmd.unshare();
         let key = cmd.first_key().filter(|_| cmd.spec().is_some_and(|spec| is_cacheable(spec.id)));
@@ -56,7 +56,8 @@ impl Cache {
         }
     }
 
-    /// Has the next read of this key ask the server. A write's reply may come before its invalidation.
+    /// Evicts the key, so that the next read goes to the server. Useful because a write's reply may
+    /// arrive before its invalidation.
     pub async fn forget(&self, key: impl AsRef<[u8]>) {
         if let Ok(connection) = self.client.connection().await {
             connection.with_cache(|store| store.forget(key.as_ref()));
@@ -72,7 +73,7 @@ impl Cache {
             Ok(reply) => return Ok(reply),
             Err(ticket) => ticket,
         };
-        // A server announces an expiry only when it removes the key, which may be much later.
+        // The server invalidates an expired key only when it deletes it, which may be much later.
         let request = Request::pipeline(None, vec![Cmd::new("PTTL").arg(key), cmd.clone()]);
         let mut replies = self.client.send_on(&connection, request, None).await?;
         let reply: Value = read(replies.pop().unwrap_or(Value::Null))?;
@@ -83,7 +84,7 @@ impl Cache {
     }
 }
 
-/// The replies of these commands depend on one key, and neither on the time nor on chance.
+/// Whether the reply depends only on a single key, not on time or randomness.
 fn is_cacheable(id: Id) -> bool {
     matches!(id, Id::Get | Id::GetRange | Id::StrLen | Id::JsonGet)
         || matches!(id, Id::HGet | Id::HMGet | Id::HGetAll | Id::HExists | Id::HLen)

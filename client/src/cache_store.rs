@@ -1,11 +1,11 @@
-//! Cached replies by key and request. The keys that came first are evicted first. Pure.
+//! Cached replies by key and request, with FIFO eviction of keys. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use cairn_protocol::resp::Value;
 
-/// An estimate of the maps' own memory for a key or a reply.
+/// Estimated map overhead per key or reply.
 const OVERHEAD_BYTES: usize = 192;
 
 #[derive(Debug, Default)]
@@ -34,8 +34,8 @@ impl CacheStore {
         (now < *until).then(|| reply.clone())
     }
 
-    /// A read takes a ticket before it is sent. An invalidation voids the ticket, and so a reply that
-    /// it has overtaken is not stored.
+    /// Returns the ticket that a read takes before it is sent. An invalidation revokes the ticket,
+    /// so a reply that races with it is not cached.
     pub(crate) fn ticket(&mut self, key: &[u8]) -> u64 {
         if let Some(known) = self.keys.get(key) {
             return known.ticket;
@@ -68,7 +68,7 @@ impl CacheStore {
         }
     }
 
-    /// Follows a push of the server. An invalidation without keys is for all.
+    /// Applies an invalidation push. One without keys clears the cache.
     pub(crate) fn invalidate(&mut self, push: &[Value]) {
         match push {
             [kind, ..] if kind.as_bytes() != Some(b"invalidate") => {}

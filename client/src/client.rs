@@ -1,4 +1,4 @@
-//! The handle that callers hold.
+//! The client handle.
 
 use std::sync::Arc;
 
@@ -26,15 +26,17 @@ use crate::stamps::{Stamp, Stamps};
 const NO_SESSION: &str = "WATCH, MULTI, SELECT, AUTH and RESET are not supported on a connection that \
     the client may change: use Client::watching, a pipeline, Client::database or Options";
 
-/// A connection shared by all clones of the handle. Requests of concurrent callers are written
-/// together and answered in order. A lost connection fails what was in flight, and the next request
-/// makes a new one. With [`Options::failover`] requests are sent again where that is safe.
+/// A multiplexed connection, shared by all clones. Concurrent requests are pipelined and answered
+/// in order. Losing the connection fails the requests in flight, and the next request reconnects.
+/// With [`Options::failover`], requests are retried where that is safe.
 ///
 /// Blocking commands ([`commands::blocking`](crate::commands::blocking)) and each
-/// [`Subscription`](crate::Subscription) have a connection of their own, so that they hold up nobody.
+/// [`Subscription`](crate::Subscription) use a dedicated connection, so they do not delay other
+/// requests.
 ///
-/// Commands that change how the connection answers (`SELECT`, `CLIENT REPLY`, `MONITOR`) would change
-/// it for everyone: use [`Client::database`] or [`Options`] for a database, and use a client of their own for the rest.
+/// Commands that change connection state (`SELECT`, `CLIENT REPLY`, `MONITOR`) would affect all
+/// clones: choose a database with [`Client::database`] or [`Options`], and use a separate client
+/// for the others.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -47,7 +49,7 @@ struct Shared {
     hosts: Arc<Hosts>,
     link: Link,
     leaders: Option<Leaders>,
-    /// Connections for requests that wait on the server.
+    /// Idle dedicated connections, for blocking requests.
     idle: Idle,
     stamps: Stamps,
 }
@@ -56,7 +58,7 @@ impl Client {
     /// Connects to a URL ([`Options::from_url`]) or to `host:port` ([`Options::new`]).
     ///
     /// # Errors
-    /// [`Error::Connect`]; or whatever the server answers to the introduction.
+    /// [`Error::Connect`], or the server's error reply to the handshake.
     pub async fn connect(address: impl Into<String>) -> Result<Self, Error> {
         let address = address.into();
         let options = if address.contains("://") {
@@ -104,7 +106,7 @@ impl Client {
         Pipeline::new(self)
     }
 
-    /// Sends a request until it is answered or may not be repeated.
+    /// Sends a request, retrying until it is answered or can no longer be retried.
     pub(crate) async fn send(&self, request: Arc<Request>) -> Outcome {
         if request.effect == Effect::Session && self.options().has_failover() {
             return Err(Error::Usage(NO_SESSION.into()));
@@ -115,7 +117,7 @@ impl Client {
         }
     }
 
-    /// Goes on after a first attempt.
+    /// Runs the retry loop after a first attempt.
     pub(crate) async fn retry(&self, request: Arc<Request>, mut last: Attempt) -> Outcome {
         let mut attempts = Attempts::new(self.options(), request.effect);
         let mut in_doubt = None;
@@ -145,7 +147,7 @@ impl Client {
         }
     }
 
-    /// Sends a request of which no attempt is in doubt, with a new stamp if it can have one.
+    /// Sends a request, with a new stamp if possible. No earlier attempt may be in doubt.
     pub(crate) async fn attempt(&self, connection: &Connection, request: &Arc<Request>) -> Attempt {
         let is_wanted = connection.knows_stamps() && request.wants_stamp();
         let stamp = is_wanted.then(|| self.shared.stamps.take(connection.time_us()?)).flatten();
@@ -161,7 +163,7 @@ impl Client {
 
     async fn repeat(&self, request: &Arc<Request>, stamp: Option<Stamp>) -> Outcome {
         let connection = self.connection_for(request).await?;
-        // Such a server would refuse EXEC with its prefix, and go on queueing the commands of all callers.
+        // Such a server would reject the prefixed EXEC and keep queueing all callers' commands.
         if !connection.knows_stamps() {
             return Err(Error::Usage("the server does not know CAIRN.ONCE".into()));
         }
@@ -198,7 +200,8 @@ impl Client {
         Ok(replies)
     }
 
-    /// Another node may be able to execute what this one refuses.
+    /// Retires the connection if the reply is a node-specific error, which another node may not
+    /// return.
     pub(crate) fn leave_if_blamed(&self, connection: &Connection, reply: &Value) {
         if blames_node(reply) && self.options().has_failover() && connection.is_usable() {
             let address = self.hosts().address(connection.host);
@@ -220,7 +223,8 @@ impl Client {
         &self.shared.idle
     }
 
-    /// The connection to the leader of the request's first key, if the client routes by it.
+    /// Returns the connection to the leader for the request's first key, if leader routing is
+    /// enabled.
     fn leader_for(&self, request: &Request) -> Option<Connection> {
         let leaders = self.shared.leaders.as_ref()?;
         let key = request.callers_cmds().iter().find_map(Cmd::first_key)?;

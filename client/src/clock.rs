@@ -1,4 +1,4 @@
-//! The cluster's time, as one connection has learnt it from `CAIRN.ONCE`.
+//! A connection's estimate of cluster time, obtained with `CAIRN.ONCE`.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -6,23 +6,25 @@ use std::time::{Duration, Instant};
 use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
 
-/// Clocks drift and are set.
+/// Refresh interval, because clocks drift and get adjusted.
 const REFRESH: Duration = Duration::from_secs(10);
-/// A node that is starting, or a cluster that is being upgraded, soon offers the prefix.
+/// Refresh interval while `CAIRN.ONCE` is unavailable, as it briefly is during startup or an
+/// upgrade.
 const REFRESH_UNKNOWN: Duration = Duration::from_secs(1);
-/// A slower reply may have waited behind others, and then tells an old time.
+/// A slower reply may have been queued behind others, so its time is stale.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Clock {
-    /// The cluster's time in µs, and ours then. `None` while the node does not offer the prefix.
+    /// Cluster time in µs, and the local time of that reading. `None` while `CAIRN.ONCE` is
+    /// unavailable.
     reading: Option<(u64, Instant)>,
     asked: Instant,
     is_asking: bool,
 }
 
 impl Clock {
-    /// `None` if the reply says that this connection will never have the prefix.
+    /// Returns `None` if the reply shows that this connection can never use `CAIRN.ONCE`.
     pub(crate) fn new(reply: &Value, now: Instant) -> Option<Self> {
         if let Value::Error(text) = reply
             && (text.starts_with("ERR unknown command") || code_of(text) == "NOPERM")
@@ -38,7 +40,8 @@ impl Clock {
         self.reading.map(|(time_us, then)| time_us + (now - then).as_micros() as u64)
     }
 
-    /// Whether the caller is to ask the node, and to [`Clock::set`] its reply.
+    /// Returns whether a refresh is due. If so, the caller queries the node and passes the reply to
+    /// [`Clock::set`].
     pub(crate) fn begin_refresh(&mut self, now: Instant) -> bool {
         let period = if self.reading.is_some() { REFRESH } else { REFRESH_UNKNOWN };
         if now - self.asked < period || mem::replace(&mut self.is_asking, true) {
@@ -57,7 +60,7 @@ impl Clock {
         }
     }
 
-    /// Has writes go without the prefix until the next refresh.
+    /// Discards the reading, so that writes are sent without `CAIRN.ONCE` until the next refresh.
     pub(crate) fn forget(&mut self) {
         self.reading = None;
     }

@@ -1,4 +1,4 @@
-//! One request under construction.
+//! The command builder.
 
 use std::fmt;
 
@@ -11,9 +11,9 @@ use cairn_protocol::resp::{Proto, Writer};
 /// A request: a command's name and its arguments, encoded as they are added.
 #[derive(Clone)]
 pub struct Cmd {
-    /// The arguments as bulk strings, without the count that goes before them.
+    /// The arguments as bulk strings, without the array header.
     body: Vec<u8>,
-    /// A last argument that was not copied. `body` then ends with its header.
+    /// A zero-copy last argument. If set, `body` ends with its bulk header.
     shared: Option<Bytes>,
     count: usize,
 }
@@ -35,7 +35,8 @@ impl Cmd {
         self
     }
 
-    /// Adds an argument such as a `Vec<u8>` or `Bytes`. It is sent without a copy if it is long, and the last.
+    /// Adds an owned argument such as a `Vec<u8>` or `Bytes`. A large last argument is sent without
+    /// a copy.
     #[must_use]
     pub fn arg_owned(mut self, arg: impl Into<Bytes>) -> Self {
         self.unshare();
@@ -45,7 +46,7 @@ impl Cmd {
         self
     }
 
-    /// Adds several.
+    /// Adds several arguments.
     #[must_use]
     pub fn args(self, args: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         args.into_iter().fold(self, Self::arg)
@@ -84,18 +85,18 @@ impl Cmd {
         })
     }
 
-    /// Its words as bulk strings.
+    /// Returns the name and arguments, encoded as bulk strings.
     pub(crate) fn body(&self) -> impl Buf {
         let (shared, end) = self.shared.as_deref().map(|it| (it, &b"\r\n"[..])).unwrap_or_default();
         self.body.chain(shared).chain(end)
     }
 
-    /// Bytes that only equal requests share, after [`Cmd::unshare`].
+    /// Returns bytes that uniquely identify the request. Call [`Cmd::unshare`] first.
     pub(crate) fn identity(&self) -> &[u8] {
         &self.body
     }
 
-    /// Copies the argument of [`Cmd::arg_owned`] to the others.
+    /// Copies the argument of [`Cmd::arg_owned`] into `body`.
     #[inline]
     pub(crate) fn unshare(&mut self) {
         if let Some(shared) = self.shared.take() {
@@ -103,14 +104,14 @@ impl Cmd {
         }
     }
 
-    /// Its row in the command table.
+    /// Looks up the command in the command table.
     pub(crate) fn spec(&self) -> Option<&'static Spec> {
         let mut words = self.words();
         let spec = lookup(words.next()?)?;
         if spec.has_subcommands { lookup_subcommand(spec.id, words.next()?) } else { Some(spec) }
     }
 
-    /// Its first key, if that has a fixed position.
+    /// Returns the first key, if it is at a fixed position.
     pub(crate) fn first_key(&self) -> Option<&[u8]> {
         let keys = self.spec()?.keys.first()?;
         let at = match (keys.begin, keys.find) {
@@ -121,12 +122,12 @@ impl Cmd {
         self.words().nth(at.into())
     }
 
-    /// Its name for logs.
+    /// Returns the command name, for logging.
     pub(crate) fn name(&self) -> &'static str {
         self.spec().map_or("unknown", |spec| spec.name)
     }
 
-    /// The number of its words.
+    /// Returns the number of arguments, including the name.
     pub(crate) fn count(&self) -> usize {
         self.count
     }

@@ -1,4 +1,4 @@
-//! From an address to a socket whose server knows the client.
+//! Connection setup: TCP or Unix socket, TLS and handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use crate::handshake;
 use crate::options::Options;
 use crate::socket::Socket;
 
-/// After so long without a word the system asks whether the other side is still there.
+/// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// After so many questions without an answer the connection is lost.
+/// Number of unanswered probes after which the connection is dropped.
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// Connects and introduces the client, within the time allowed for both.
+/// Connects and performs the handshake, both within the connect timeout.
 pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket, Error> {
     // The error of a failed connection would print the URL's password.
     if address.contains("://") || address.contains('@') && !address.starts_with('/') {
@@ -33,7 +33,7 @@ pub(crate) async fn establish(address: &str, options: &Options) -> Result<Socket
     establish_by(open(address, options), address, options).await
 }
 
-/// As [`establish`], with a socket of the caller's making.
+/// Like [`establish`], but the caller opens the socket.
 pub(crate) async fn establish_by(
     opening: impl Future<Output = io::Result<Socket>>,
     address: &str,
@@ -47,7 +47,7 @@ pub(crate) async fn establish_by(
         let mut socket = opening.await.map_err(failed)?;
         match handshake::introduce(&mut socket, options).await {
             Ok(()) => Ok(socket),
-            // Nothing of the caller's was sent yet.
+            // No user request has been sent yet.
             Err(Error::ConnectionLost(source)) => {
                 Err(Error::Connect { address: address.to_owned(), source })
             }
@@ -60,7 +60,7 @@ pub(crate) async fn establish_by(
     }
 }
 
-/// Connects, and sends no command.
+/// Connects without sending any command.
 pub(crate) async fn open(address: &str, options: &Options) -> io::Result<Socket> {
     #[cfg(unix)]
     if address.starts_with('/') {
@@ -77,8 +77,8 @@ pub(crate) async fn open(address: &str, options: &Options) -> io::Result<Socket>
     Ok(Socket::new(tokio::io::split(stream), options.limits))
 }
 
-/// A client that waits for a message or an element may hear nothing for hours. Only the system can then
-/// tell a quiet server from a machine that is gone.
+/// Enables `TCP_NODELAY` and keepalive. A subscribed or blocked client may receive nothing for
+/// hours, and only keepalive distinguishes a quiet server from a dead host.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()

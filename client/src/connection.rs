@@ -1,5 +1,5 @@
-//! One connection: a task that writes what callers submit, together where it can, and hands the
-//! replies out in order.
+//! A multiplexed connection: a task that batches the callers' requests into writes and dispatches
+//! the replies in order.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -25,20 +25,21 @@ use crate::request::Request;
 use crate::socket::{Socket, Writer, write};
 use crate::stamps::Stamp;
 
-/// Commands are copied together up to this many bytes. The next one is written from where it lies.
+/// Commands are coalesced in a buffer up to this size. One that does not fit is written without a
+/// copy.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// A handle to a connection; the connection closes when the last one is dropped.
 #[derive(Clone)]
 pub(crate) struct Connection {
-    /// The position of its node among the client's hosts.
+    /// Index of the node in the client's host list.
     pub(crate) host: usize,
     handle: Arc<Handle>,
 }
 
 struct Handle {
     submit: mpsc::UnboundedSender<Submission>,
-    /// `None` if the connection cannot have `CAIRN.ONCE`.
+    /// `None` if the connection cannot use `CAIRN.ONCE`.
     clock: Option<Mutex<Clock>>,
     shared: Arc<Shared>,
 }
@@ -50,21 +51,21 @@ struct Submission {
     reply: oneshot::Sender<Outcome>,
 }
 
-/// The callers and the task share this.
+/// State shared by the callers and the connection task.
 struct Shared {
-    /// Bounds the commands that wait to be sent or answered, so the channel need not. Permits return
-    /// with the reply, also if the caller has left.
+    /// Backpressure: bounds the queued and in-flight commands, so the channel can be unbounded.
+    /// Permits are released with the reply, even if the caller has cancelled.
     room: Semaphore,
     capacity: usize,
     is_usable: AtomicBool,
-    /// How many callers the last read has answered.
+    /// Number of requests completed by the last socket read.
     answered: AtomicUsize,
     state: Mutex<State>,
 }
 
 struct State {
     inflight: Inflight<oneshot::Sender<Outcome>>,
-    /// The replies end with the connection, since their invalidations do.
+    /// Dropped when the connection closes, because invalidations stop then.
     cache: Option<CacheStore>,
 }
 
@@ -77,7 +78,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Takes over a socket. Must be called within a tokio runtime, whose tasks it uses.
+    /// Spawns the connection task for a socket. Must be called within a tokio runtime.
     pub(crate) fn start(mut socket: Socket, capacity: usize) -> Self {
         let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
         let shared = Arc::new(Shared {
@@ -98,7 +99,7 @@ impl Connection {
         self.handle.shared.is_usable.load(Relaxed)
     }
 
-    /// Has new requests go elsewhere. Requests in flight still get their replies.
+    /// Marks the connection unusable for new requests. Requests in flight still get their replies.
     pub(crate) fn retire(&self) {
         self.handle.shared.is_usable.store(false, Relaxed);
     }
@@ -108,7 +109,7 @@ impl Connection {
         lock(&self.handle.shared.state).cache.as_mut().map(f)
     }
 
-    /// Whether the server understands a stamp.
+    /// Whether the server supports `CAIRN.ONCE`.
     pub(crate) fn knows_stamps(&self) -> bool {
         self.handle.clock.is_some()
     }
@@ -122,7 +123,7 @@ impl Connection {
         let now = Instant::now();
         let (time_us, is_due) = self.with_clock(|it| (it.time_us(now), it.begin_refresh(now)))?;
         if is_due {
-            // A caller that waited for the time would be overtaken by later ones.
+            // Refresh in the background: waiting here would reorder this request after later ones.
             let connection = self.clone();
             tokio::spawn(async move {
                 let reply = connection.ask(&Cmd::new("CAIRN.ONCE")).await.ok()?;
@@ -146,8 +147,8 @@ impl Connection {
         Ok(self.send(Request::one(database, cmd), None).await?.pop().unwrap_or(Value::Null))
     }
 
-    /// Sends a request of at least one command, and waits for its replies. Waits first until there is
-    /// room. Dropping the future after that does not take the request back.
+    /// Waits for queue capacity, sends a request of at least one command, and waits for its
+    /// replies. Dropping the future does not cancel a request that is already queued.
     pub(crate) async fn send(&self, request: Arc<Request>, stamp: Option<Stamp>) -> Outcome {
         let Handle { submit, shared, .. } = &*self.handle;
         let permits = request.cmds().len().min(shared.capacity) as u32;
@@ -169,13 +170,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Serves a socket until it ends, or every handle is gone.
+/// Drives a socket until it closes or all handles are dropped.
 async fn run(
     socket: Socket,
     mut submissions: mpsc::UnboundedReceiver<Submission>,
     shared: Arc<Shared>,
 ) {
-    // A task of its own keeps the heartbeat's lock off the path of requests.
+    // A separate task keeps the heartbeat's lock off the request path.
     let mut silent = tokio::spawn(silence(socket.heartbeat));
     let ended = tokio::select! {
         biased;
@@ -205,8 +206,8 @@ async fn write_requests(
 ) -> Result<(), Error> {
     let mut buf = Vec::new();
     while let Some(first) = submissions.recv().await {
-        // A pause lets more callers share the system call. It pays while the server is busy anyway, or
-        // callers that were answered together are about to ask again.
+        // Yield so that more requests share the system call. This pays off while the server is busy
+        // anyway, or when callers that were answered together are about to send again.
         let is_busy = !lock(&shared.state).inflight.is_empty();
         if shared.answered.swap(0, Relaxed) > submissions.len() + 1 || is_busy {
             tokio::task::yield_now().await;
@@ -238,7 +239,7 @@ async fn read_replies(mut incoming: Incoming, shared: &Shared) -> Result<Infalli
     }
 }
 
-/// Hands out all replies that are complete.
+/// Dispatches all complete replies to their callers.
 fn deliver(incoming: &mut Incoming, shared: &Shared) -> Result<(), Error> {
     let (mut state, mut answered, mut permits) = (lock(&shared.state), 0, 0);
     while let Some(value) = incoming.decode().map_err(Error::Protocol)? {

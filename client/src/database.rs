@@ -39,12 +39,12 @@ impl Client {
         Ok(self.database(self.db_branch(None, ttl).await?))
     }
 
-    /// The same for a branch that others find as `database/name`.
+    /// Like [`Client::new_branch`], but the branch can be addressed as `database/name`.
     pub async fn new_named_branch(&self, name: &str, ttl: Option<Duration>) -> Result<Self, Error> {
         Ok(self.database(self.db_branch_named(name, None, ttl).await?))
     }
 
-    /// Explains the refusal of a prefix that the caller never wrote.
+    /// Turns the rejection of the implicit `CAIRN.IN` prefix into a usage error.
     pub(crate) fn check_prefix(&self, reply: &Value) -> Result<(), Error> {
         match (&self.database, reply) {
             (Some(_), Value::Error(text)) if text.starts_with("ERR unknown command 'CAIRN.IN'") => {

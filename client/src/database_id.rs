@@ -1,4 +1,4 @@
-//! A database by its number or by its name.
+//! Identifies a database by number or name.
 
 use std::sync::Arc;
 
@@ -6,17 +6,17 @@ use cairn_protocol::database_name::{DatabaseName, placeholder};
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::slot_map::Unit;
 
-/// A database, a branch or a snapshot. Numbers and texts convert into it.
+/// Identifies a database, branch or snapshot. Converts from numbers and strings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DatabaseId {
-    /// Its number.
+    /// A database number.
     Number(u64),
     /// A name such as `ada`, or `ada/run1` for a branch. Only Cairn has names.
     Name(Arc<str>),
 }
 
 impl DatabaseId {
-    /// Shows `take` the argument that stands for it in a command.
+    /// Calls `take` with the id formatted as a command argument.
     pub(crate) fn with_text<T>(&self, take: impl FnOnce(&[u8]) -> T) -> T {
         match self {
             Self::Number(number) => take(IntText::unsigned(*number).as_bytes()),
@@ -24,7 +24,7 @@ impl DatabaseId {
         }
     }
 
-    /// The unit that has one of its keys.
+    /// Returns the migration unit that holds `key` of this database.
     pub(crate) fn unit(&self, key: &[u8]) -> Option<Unit> {
         match self {
             Self::Number(number) => Some(Unit::of(*number, key)),
@@ -35,7 +35,7 @@ impl DatabaseId {
         }
     }
 
-    /// The same with the family of `current` before a name such as `/run1`.
+    /// Resolves a relative name such as `/run1` against the family of `current`.
     pub(crate) fn seen_from(self, current: impl FnOnce() -> Self) -> Self {
         match &self {
             Self::Name(branch) if branch.starts_with('/') => match current() {

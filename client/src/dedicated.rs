@@ -1,8 +1,8 @@
-//! Requests that the server may let wait, each on a connection that it has to itself meanwhile.
+//! Blocking requests, each on a dedicated connection.
 //!
-//! A task of its own sends the request, so that a caller who leaves loses nothing that can be saved:
-//! the task has the server end the wait, and what the server had taken out of a key by then is put
-//! back.
+//! A separate task sends the request, for best-effort cancel safety: if the caller drops its
+//! future, the task unblocks the connection and puts back any element that the server had already
+//! popped.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,17 +21,17 @@ use crate::error::{Action, Error};
 use crate::reply::{FromValue, read};
 use crate::retry::{Attempts, Effect};
 
-/// A connection that nobody has used for so long is closed when the next one is taken or returned.
+/// Idle timeout. Checked whenever a connection is taken or returned.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// How often the server is asked to end a wait, or to take an element back, and the longest pause
-/// between: together longer than a cluster takes to choose another leader.
+/// Maximum attempts to unblock or to put an element back. With the maximum backoff below, they
+/// outlast a leader election.
 const TRIES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The request that undoes another, made of the reply to that: `None` where there is nothing to undo.
+/// Builds the command that undoes a request from its reply, or `None` if there is nothing to undo.
 pub(crate) type Undo = fn(Value) -> Option<Cmd>;
 
-/// Connections that no request has at the moment, the one used last at the end.
+/// Pool of idle connections, most recently used last.
 #[derive(Debug, Default)]
 pub(crate) struct Idle(Mutex<Vec<(Dedicated, Instant)>>);
 
@@ -57,12 +57,12 @@ impl Idle {
 #[derive(Debug)]
 pub(crate) struct Dedicated {
     pub(crate) connection: Connection,
-    /// `None`: the server does not say.
+    /// `None` if the server does not report it.
     identity: Option<Identity>,
 }
 
-/// The server and the id of a connection. Several servers may stand behind an address, and each counts its
-/// connections for itself: an id without its server may be somebody else's.
+/// A server's run id and a client id. Several servers may share an address, and client ids are
+/// unique only per server.
 #[derive(Debug)]
 struct Identity {
     server: String,
@@ -80,11 +80,12 @@ impl Dedicated {
         Ok(Self { connection, identity })
     }
 
-    /// Has the server end the wait for `reply`, and returns the reply all the same: an element may
-    /// have come at that very moment.
+    /// Unblocks the request and still returns its reply, since an element may have arrived
+    /// concurrently.
     ///
     /// # Errors
-    /// The server cannot be asked, or does not do it. Closing the connection ends the wait then.
+    /// The server is unreachable or does not unblock the request. Closing the connection then ends
+    /// the wait.
     async fn end(
         &self,
         client: &Client,
@@ -99,8 +100,8 @@ impl Dedicated {
             return Err(Error::NotSent);
         }
         let unblock = Cmd::new("CLIENT UNBLOCK").int(identity.id);
-        // This may overtake the request, and then finds nothing to end. Each is answered before the
-        // next is sent: none may come late and end the wait of who has the connection next.
+        // CLIENT UNBLOCK may arrive before the request and have no effect, so retry it. Await each
+        // reply: a late one must not unblock the next user of the connection.
         let mut pause = Duration::from_millis(1);
         for _ in 0..TRIES {
             read::<i64>(shared.ask(&unblock).await?)?;
@@ -113,15 +114,15 @@ impl Dedicated {
     }
 }
 
-/// The name that a server has from its start to its end.
+/// Returns the server's `run_id`, which identifies the process.
 async fn run_id(connection: &Connection) -> Option<String> {
     let info = connection.ask(&Cmd::new("INFO server")).await.and_then(read::<String>).ok()?;
     info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
 }
 
 impl Client {
-    /// Sends a request on a connection of its own and waits for its reply, for at most `limit`. If
-    /// the caller does not wait so long, `undo` says what becomes of the reply.
+    /// Sends a request on a dedicated connection and waits up to `limit` for its reply. After a
+    /// timeout or cancellation, the reply is passed to `undo`.
     pub(crate) async fn call_dedicated<T: FromValue>(
         &self,
         cmd: Cmd,
@@ -143,7 +144,8 @@ impl Client {
         read(reply)
     }
 
-    /// Takes a connection and sends a command whose effect ends with it, so that retries are safe.
+    /// Takes a connection and sends a command whose effect is scoped to that connection, so retries
+    /// are safe.
     pub(crate) async fn begin_dedicated(&self, cmd: Cmd) -> Result<Dedicated, Error> {
         let mut attempts = Attempts::new(self.options(), Effect::Read);
         loop {
@@ -172,20 +174,21 @@ impl Client {
         };
         match answer {
             Ok(delivery) => Ok(delivery?.take()),
-            // The runtime ends, and its tasks first.
+            // The runtime is shutting down and has dropped the task.
             Err(_) => Err(Error::ConnectionLost(Arc::new(std::io::ErrorKind::Interrupted.into()))),
         }
     }
 }
 
-/// Sends a request on a connection of its own, and hands its reply over.
+/// Sends a request on a dedicated connection and passes the reply to `answer`.
 async fn request(
     client: Client,
     cmd: Cmd,
     undo: Undo,
     mut answer: oneshot::Sender<Result<Delivery, Error>>,
 ) {
-    // Connecting goes on without the caller, so that the next one gets past a silent host.
+    // Keep connecting even if the caller cancels, so that the next caller skips an unresponsive
+    // host.
     let dedicated = match take_or_open(&client).await {
         Ok(dedicated) if answer.is_closed() => return client.idle().put(dedicated),
         Ok(dedicated) => dedicated,
@@ -205,7 +208,7 @@ async fn request(
     }
     let runtime = Handle::current();
     let outcome = outcome.map(|reply| Delivery { reply: Some(reply), undo, client, runtime });
-    // If the caller has gone, the delivery comes back and is dropped here: that undoes it.
+    // If the caller has cancelled, the reply is dropped here, which undoes the request.
     drop(answer.send(outcome));
 }
 
@@ -216,7 +219,7 @@ async fn take_or_open(client: &Client) -> Result<Dedicated, Error> {
     }
 }
 
-/// A reply on its way to the caller, who may leave at any moment until it is taken.
+/// A reply that undoes its request if it is dropped before the caller takes it.
 #[derive(Debug)]
 struct Delivery {
     reply: Option<Value>,
@@ -239,7 +242,7 @@ impl Drop for Delivery {
     }
 }
 
-/// Repeats a request for as long as it is certain that it was not executed.
+/// Retries a request while it is known not to have been executed.
 async fn insist(client: Client, cmd: Cmd) {
     let tries = if client.options().retry_for.is_some() { 1 } else { TRIES };
     for _ in 0..tries {

@@ -1,4 +1,4 @@
-//! Takes the file descriptors that a node passes over its Unix socket.
+//! Receives file descriptors that a node passes over its Unix socket.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -54,7 +54,7 @@ impl Client {
     }
 }
 
-/// An ordinary read would close the descriptors.
+/// Reads with `recvmsg`, because an ordinary read would close the passed descriptors.
 struct FileReader {
     half: OwnedReadHalf,
     files: mpsc::Sender<File>,

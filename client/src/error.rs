@@ -1,4 +1,4 @@
-//! What can go wrong, and what to do about it.
+//! The client's error type and its retry classification.
 
 use std::fmt;
 use std::io;
@@ -13,9 +13,9 @@ use cairn_protocol::resp::ValueError;
 pub enum Error {
     /// No connection could be made; nothing was sent.
     Connect {
-        /// Where to.
+        /// The server's address.
         address: String,
-        /// Why not.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
     /// The connection was gone before the request was sent.
@@ -24,45 +24,45 @@ pub enum Error {
     ConnectionLost(Arc<io::Error>),
     /// No reply within [`crate::Options::reply_timeout`]: whether it was executed is not known.
     Timeout,
-    /// The server sent what is no reply.
+    /// The server sent invalid RESP.
     Protocol(ValueError),
     /// The server answered with an error.
     Server(String),
-    /// The reply is of another type than the method promises.
+    /// The reply does not have the expected type.
     UnexpectedReply {
-        /// What was promised.
+        /// The expected type.
         wanted: &'static str,
-        /// What came, in short.
+        /// A summary of the actual reply.
         got: String,
     },
     /// The program asked for something invalid or unsupported; nothing was executed.
     Usage(String),
-    /// The program's own file, reader or writer for an artifact has failed.
+    /// The caller's file, reader or writer for an artifact failed.
     Io(Arc<io::Error>),
 }
 
-/// What a caller may do after an error.
+/// How a caller may recover from an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send the same request to this address (`host:port`). With `ask`, after ASKING and only this
-    /// once; else the slot has moved there for good.
+    /// Resend the request to this address (`host:port`). With `ask`, send ASKING first and redirect
+    /// only this request; otherwise the slot has moved permanently.
     Redirect {
-        /// Where to.
+        /// The target address.
         address: String,
         /// Whether the redirection is for this request only.
         ask: bool,
     },
-    /// Learn the topology again (or reconnect), then send the same request.
+    /// Refresh the topology (or reconnect), then retry.
     Refresh,
-    /// Send the same request again after a short wait.
+    /// Retry after a short delay.
     Retry,
-    /// The request will fail again, or may have been executed already: tell whoever asked.
+    /// Report the error: the request would fail again, or may already have been executed.
     GiveUp,
 }
 
 impl Error {
-    /// What may be done about it. Never [`Action::Retry`] for a request that may have been executed:
-    /// that is for the caller to decide, who knows whether it matters.
+    /// Returns how to recover. Never [`Action::Retry`] for a request that may have been executed:
+    /// only the caller knows whether a retry is safe.
     #[must_use]
     pub fn action(&self) -> Action {
         match self {

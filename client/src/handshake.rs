@@ -1,4 +1,5 @@
-//! The first words on a connection: protocol, user, name, library, database, time.
+//! The connection handshake: protocol version, authentication, client name, library info, database
+//! and cluster time.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use crate::options::Options;
 use crate::reply::read;
 use crate::socket::Socket;
 
-/// Introduces the client. Servers that know no HELLO, or not version 3, are spoken to in RESP2.
+/// Performs the handshake. Falls back to RESP2 if the server lacks HELLO or RESP3.
 pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<(), Error> {
     let refused = match socket.ask(&[hello(options)]).await?.pop() {
         Some(Value::Error(text)) if is_old(&text) => true,
@@ -51,7 +52,8 @@ pub(crate) async fn introduce(socket: &mut Socket, options: &Options) -> Result<
     replies.into_iter().take(required_count).try_for_each(|reply| read::<Value>(reply).map(drop))
 }
 
-/// Everything in one request: a server that wants a password refuses a HELLO without it.
+/// Builds a HELLO with credentials and name: a server that requires a password rejects HELLO
+/// without it.
 fn hello(options: &Options) -> Cmd {
     let mut cmd = Cmd::new("HELLO 3");
     if let Some(password) = &options.password {

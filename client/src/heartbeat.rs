@@ -1,7 +1,7 @@
-//! Notices a node that keeps its connections open and answers nothing.
+//! Detects an unresponsive node whose connections stay open.
 //!
-//! The pings have a connection of their own. So a slow or blocked command does not count as silence,
-//! and a request needs no timer.
+//! Pings use a dedicated connection, so a slow or blocked command is not mistaken for a failure,
+//! and requests need no timers.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::socket::Socket;
 
 const PINGS_PER_TIMEOUT: u32 = 5;
 
-/// The pings end when this is dropped. The channel closes when the node is silent.
+/// Dropping this stops the pings. The channel closes when the node becomes unresponsive.
 #[derive(Debug)]
 pub(crate) struct Heartbeat(watch::Receiver<()>);
 
@@ -45,7 +45,7 @@ impl Heartbeat {
     }
 }
 
-/// Waits until the node is silent, which is for ever without a heartbeat.
+/// Waits until the node is unresponsive. Never completes without a heartbeat.
 pub(crate) async fn silence(heartbeat: Option<Arc<Heartbeat>>) -> Error {
     let Some(heartbeat) = heartbeat else { return std::future::pending().await };
     let _closed = heartbeat.0.clone().changed().await;
@@ -55,7 +55,8 @@ pub(crate) async fn silence(heartbeat: Option<Arc<Heartbeat>>) -> Error {
 async fn ping_until_silent(address: &str, options: &Options, limit: Duration) {
     let mut socket = None;
     while let Ok(answered) = timeout(limit, ping(socket, address, options)).await {
-        // A refusal is no silence: a node that is stopping or full still answers its clients.
+        // A refused connection is not a timeout: a node that is stopping or full still serves its
+        // existing clients.
         socket = answered;
         sleep(limit / PINGS_PER_TIMEOUT).await;
     }
@@ -67,7 +68,7 @@ async fn ping(socket: Option<Socket>, address: &str, options: &Options) -> Optio
         return socket.ask(&[Cmd::new("PING")]).await.ok().map(|_| socket);
     }
     let mut socket = open(address, options).await.ok()?;
-    // A password that has changed gets errors, and those show life as well.
+    // An error reply, such as after a password change, also proves liveness.
     let _ = introduce(&mut socket, options).await;
     Some(socket)
 }

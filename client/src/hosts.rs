@@ -9,7 +9,7 @@ use crate::heartbeat::Heartbeat;
 use crate::options::Options;
 use crate::socket::Socket;
 
-/// A host is known by its position in the options.
+/// Hosts are identified by their index in the options.
 #[derive(Debug)]
 pub(crate) struct Hosts {
     pub(crate) options: Options,
@@ -31,7 +31,7 @@ impl Hosts {
         host.checked_sub(1).map_or(&self.options.address, |at| &self.options.other_addresses[at])
     }
 
-    /// Connects to the first host that takes the client in, from the preferred one on.
+    /// Tries the hosts in order, starting with the preferred one, until one accepts the client.
     pub(crate) async fn connect(self: &Arc<Self>) -> Result<Socket, Error> {
         let first = self.preferred.load(Relaxed);
         let mut outcome = self.connect_to(first).await;
@@ -55,7 +55,7 @@ impl Hosts {
         Ok(socket)
     }
 
-    /// Has new connections try this host last. Without failover the order is fixed.
+    /// Makes new connections try this host last. Without failover the order is fixed.
     pub(crate) fn leave(&self, host: usize) {
         if self.options.has_failover() {
             // Many connections report the same failure, and only the first report counts.

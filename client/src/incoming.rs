@@ -1,4 +1,4 @@
-//! The receiving half of a socket: from bytes to replies.
+//! The read half of a socket, which decodes replies.
 
 use std::io;
 
@@ -9,9 +9,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::error::{Error, lost};
 
-/// The buffer has at least this much room for a read.
+/// Minimum spare buffer capacity for a read.
 const READ_BYTES: usize = 16 << 10;
-/// A reply that is a string of this length is read straight into the vector that its caller gets.
+/// A bulk reply of at least this size is read directly into the vector returned to the caller.
 const LONG_BYTES: usize = 32 << 10;
 
 pub(crate) struct Incoming {
@@ -23,7 +23,7 @@ pub(crate) struct Incoming {
     buf: Vec<u8>,
     /// How much of `buf` was decoded.
     taken: usize,
-    /// A long string so far, and its full length with CR and LF.
+    /// A partly received large string, and its full length including CRLF.
     long: Option<(Vec<u8>, usize)>,
 }
 
@@ -44,7 +44,7 @@ impl Incoming {
         }
     }
 
-    /// The next reply or push, if all its bytes have come.
+    /// Returns the next reply or push, if it is complete.
     pub(crate) fn decode(&mut self) -> Result<Option<Value>, ValueError> {
         if let Some((mut bytes, len)) = self.long.take_if(|(bytes, len)| bytes.len() == *len) {
             if !bytes.ends_with(b"\r\n") {
@@ -65,7 +65,7 @@ impl Incoming {
         Ok(value)
     }
 
-    /// Takes an incomplete long string from the decoder, which has checked its length.
+    /// Takes over an incomplete large string from the decoder, which has validated its length.
     fn begin_long(&mut self) -> Option<()> {
         let rest = self.buf[self.taken..].strip_prefix(b"$")?;
         let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'\r')?);
@@ -79,7 +79,7 @@ impl Incoming {
         Some(())
     }
 
-    /// Waits for more bytes, after [`Incoming::decode`] found too few. Dropping the future loses nothing.
+    /// Reads more bytes after [`Incoming::decode`] returned `None`. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<(), Error> {
         self.buf.drain(..self.taken);
         self.taken = 0;
@@ -97,7 +97,7 @@ impl Incoming {
         }
     }
 
-    /// Waits for the next reply or push. Dropping the future loses nothing.
+    /// Waits for the next reply or push. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Value, Error> {
         loop {
             match self.decode().map_err(Error::Protocol)? {

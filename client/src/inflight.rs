@@ -1,4 +1,4 @@
-//! What is awaited: requests that were sent, in the order in which their replies come. Pure.
+//! Matches replies to in-flight requests, in FIFO order. No I/O.
 
 use std::collections::VecDeque;
 
@@ -17,16 +17,16 @@ struct Batch<T> {
     owner: T,
 }
 
-/// What a reply completed.
+/// The result of receiving one reply.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Received<T> {
-    /// A batch: its owner and its replies.
+    /// A batch is complete: its owner and its replies.
     Complete(T, Vec<Value>),
-    /// Nothing yet.
+    /// The batch needs more replies.
     Partial,
-    /// It answers no request; servers push such messages.
+    /// A push message, which answers no request.
     Pushed,
-    /// A reply that nobody asked for: the connection is out of step.
+    /// An unsolicited reply: the connection is out of sync.
     Unasked,
 }
 
@@ -35,7 +35,7 @@ impl<T> Inflight<T> {
         Self { batches: VecDeque::new() }
     }
 
-    /// `wanted` requests, at least one, were or will be sent after all those before.
+    /// Registers the next batch, of `wanted` requests (at least one).
     pub(crate) fn expect(&mut self, wanted: usize, owner: T) {
         assert!(wanted > 0, "a batch without requests is never answered");
         self.batches.push_back(Batch { wanted, values: Vec::with_capacity(wanted), owner });
@@ -45,7 +45,7 @@ impl<T> Inflight<T> {
         self.batches.is_empty()
     }
 
-    /// A reply has come.
+    /// Adds a reply to the oldest batch.
     pub(crate) fn receive(&mut self, value: Value) -> Received<T> {
         if matches!(value, Value::Push(_)) {
             return Received::Pushed;
@@ -61,7 +61,7 @@ impl<T> Inflight<T> {
         }
     }
 
-    /// Everyone who still waits, once no more replies will come.
+    /// Removes all pending batches and returns their owners, once no more replies can arrive.
     pub(crate) fn abandon(&mut self) -> impl Iterator<Item = T> + use<T> {
         std::mem::take(&mut self.batches).into_iter().map(|batch| batch.owner)
     }

@@ -1,4 +1,4 @@
-//! Commands with a cursor, as streams.
+//! Cursor-based commands as async streams.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use crate::commands::zsets::Scored;
 use crate::error::Error;
 use crate::reply::List;
 
-/// The wait is finite, so that failures hours apart each get the whole time for retries.
+/// The block time is finite, so that failures hours apart each get a full retry budget.
 const XREAD: &str = "XREAD COUNT 256 BLOCK 5000 STREAMS";
 
 /// A [`Stream`] that fetches the next page when the last is used up. It ends after an error.
@@ -41,7 +41,7 @@ impl<'a, T: Send + 'a> Items<'a, T> {
         Self(pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed())
     }
 
-    /// The next item. Dropping the future loses nothing.
+    /// Returns the next item. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
         self.0.next().await
     }
@@ -62,7 +62,7 @@ impl<T> fmt::Debug for Items<'_, T> {
 }
 
 impl Client {
-    /// SCAN to its end: all keys. As with SCAN, a key may come twice.
+    /// Iterates over all keys with SCAN. A key may be returned more than once.
     pub fn scan_all<'a>(&self, options: ScanOptions<'a>) -> Items<'a, Vec<u8>> {
         self.scanning(
             b"",
@@ -70,7 +70,7 @@ impl Client {
         )
     }
 
-    /// HSCAN to its end: all fields with their values.
+    /// Iterates over all fields and values with HSCAN.
     pub fn hscan_all<'a>(
         &self,
         key: impl AsRef<[u8]>,
@@ -81,7 +81,7 @@ impl Client {
         })
     }
 
-    /// SSCAN to its end: all members.
+    /// Iterates over all members with SSCAN.
     pub fn sscan_all<'a>(
         &self,
         key: impl AsRef<[u8]>,
@@ -92,7 +92,7 @@ impl Client {
         })
     }
 
-    /// ZSCAN to its end: all members with their scores.
+    /// Iterates over all members and scores with ZSCAN.
     pub fn zscan_all<'a>(
         &self,
         key: impl AsRef<[u8]>,
@@ -103,8 +103,8 @@ impl Client {
         })
     }
 
-    /// XREAD without end: the entries after the id `after`, each once and in order. `"0"` gives all
-    /// entries, and `"$"` those that are added after this call.
+    /// Tails a stream with XREAD: yields each entry after the id `after` once, in order. `"0"`
+    /// gives all entries, and `"$"` those added after this call.
     ///
     /// # Errors
     /// See [`Error`].

@@ -1,4 +1,4 @@
-//! Rust values as JSON, by serde.
+//! JSON serialization of Rust values with serde.
 
 use cairn_protocol::resp::Value;
 use serde::Serialize;
@@ -9,15 +9,15 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::FromValue;
 
-/// A value that travels as JSON text, in any argument or reply.
+/// A value that is encoded as JSON text, in any argument or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Json<T>(pub T);
 
 impl<T: Serialize> Json<T> {
-    /// The text for an argument.
+    /// Serializes the value for use as an argument.
     ///
     /// # Errors
-    /// [`Error::Usage`] if JSON cannot hold the value.
+    /// [`Error::Usage`] if the value cannot be represented in JSON.
     pub fn encode(&self) -> Result<String, Error> {
         serde_json::to_string(&self.0)
             .map_err(|why| Error::Usage(format!("cannot write JSON: {why}")))
@@ -52,7 +52,7 @@ impl Client {
         Ok(self.call::<Option<Json<T>>>(Cmd::new("GET").arg(key)).await?.map(|json| json.0))
     }
 
-    /// JSON.SET: stores a value as a document, which paths and indexes can look into.
+    /// JSON.SET: stores a value as a JSON document, which can be queried by path and indexed.
     pub async fn set_document(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,7 +1,7 @@
-//! Learns which of the hosts leads which slots.
+//! Tracks which host leads which slots.
 //!
-//! The connections go to client ports, where any node takes any command. So an outdated table costs a
-//! hop and never an error, and no request waits for the table.
+//! Connections go to the client ports, where any node accepts any command. A stale table therefore
+//! costs an extra hop but never an error, and no request waits for the table.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -32,7 +32,7 @@ pub(crate) struct Leaders {
 
 #[derive(Debug)]
 struct Table {
-    /// In the order of the slots.
+    /// Sorted by slot.
     ranges: Vec<Range>,
     /// One for each host.
     nodes: Vec<Option<(NodeId, Connection)>>,
@@ -77,7 +77,7 @@ impl Leaders {
 impl Table {
     fn leader(&self, unit: u16) -> Option<NodeId> {
         let range = match &self.ranges[..] {
-            // The databases 1 to 15 lie in no slot, but an only shard has them too.
+            // Databases 1 to 15 have no slot, but a single shard owns them too.
             [all] if all.slots == (0..=SLOTS - 1) => return Some(all.leader),
             ranges => ranges.get(ranges.partition_point(|range| *range.slots.end() < unit))?,
         };
@@ -128,7 +128,7 @@ async fn follow_ranges(link: Link, table: Arc<RwLock<Table>>) {
     }
 }
 
-/// Each host has its own task, so that a silent one delays no other.
+/// Runs as one task per host, so that an unresponsive host does not delay the others.
 async fn stay_connected(hosts: Arc<Hosts>, host: usize, table: Arc<RwLock<Table>>) {
     let mut known: Option<(NodeId, Connection)> = None;
     loop {

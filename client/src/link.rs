@@ -1,4 +1,4 @@
-//! A shared connection that is replaced when it is lost.
+//! A shared connection that reconnects on demand.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
@@ -20,9 +20,10 @@ pub(crate) struct Link {
 
 #[derive(Debug, Default)]
 struct Replacement {
-    /// A task connects, since callers with short deadlines would never get past a silent host.
+    /// Connecting runs in a task, or callers with short timeouts would never get past an
+    /// unresponsive host.
     task: Option<JoinHandle<(Instant, Result<Connection, Error>)>>,
-    /// A failure answers all callers that were waiting at its time.
+    /// The last failure, returned to all callers that were waiting when it occurred.
     failure: Option<(Instant, Error)>,
 }
 
@@ -32,7 +33,7 @@ impl Link {
         Ok(Self { hosts, current, replacement: Mutex::default() })
     }
 
-    /// The connection, or a new one when it was lost.
+    /// Returns the connection, reconnecting if it was lost.
     pub(crate) async fn connection(&self) -> Result<Connection, Error> {
         match self.usable() {
             Some(current) => Ok(current),

@@ -1,7 +1,7 @@
-//! Judges the attempts at a request that may carry `CAIRN.ONCE`. Pure.
+//! Retry decisions for exactly-once requests (`CAIRN.ONCE`). No I/O.
 //!
-//! Once an attempt may have been executed, all later ones have its stamp. A refusal of those says
-//! nothing about it, and so never reaches the caller.
+//! Once an attempt is in doubt (it may have been executed), all retries reuse its stamp. A rejected
+//! retry says nothing about that attempt, so the rejection is never returned to the caller.
 
 use cairn_protocol::error::code_of;
 use cairn_protocol::resp::Value;
@@ -13,7 +13,7 @@ use crate::stamps::Stamp;
 
 pub(crate) type Outcome = Result<Vec<Value>, Error>;
 
-/// A node may answer a repetition with these instead of the first reply, and waiting does not help.
+/// Permanent errors that a node may return for a retry instead of the original reply.
 const FINAL_REFUSALS: [&str; 10] = [
     "NOREPLY",
     "TOOLATE",
@@ -27,7 +27,7 @@ const FINAL_REFUSALS: [&str; 10] = [
     "ASK",
 ];
 
-/// An attempt that has ended.
+/// A completed attempt.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) stamp: Option<Stamp>,
@@ -36,12 +36,12 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// An attempt while none before it is in doubt.
+    /// Classifies an attempt when no earlier one is in doubt.
     pub(crate) fn first(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
         Self { next: after_first(request, stamp.is_some(), &outcome), stamp, outcome }
     }
 
-    /// The repetition of an attempt that is in doubt.
+    /// Classifies the retry of an in-doubt attempt.
     pub(crate) fn repetition(request: &Request, stamp: Option<Stamp>, outcome: Outcome) -> Self {
         Self { next: after_repetition(request, &outcome), stamp, outcome }
     }
@@ -54,11 +54,11 @@ pub(crate) enum Next {
     Answer,
     /// The caller gets the outcome of the attempt in doubt.
     GiveUp,
-    /// This attempt has raised no doubt: try again.
+    /// This attempt is not in doubt: retry.
     Retry,
-    /// This attempt is in doubt: try again with its stamp.
+    /// This attempt is in doubt: retry with the same stamp.
     Repeat,
-    /// The server has refused the stamp, and executed no write.
+    /// The server rejected the stamp and executed no write.
     DropStamp,
 }
 
@@ -75,7 +75,8 @@ fn after_first(request: &Request, is_stamped: bool, outcome: &Outcome) -> Next {
             if stamped().all(|(_, reply)| refuses_stamp(reply)) {
                 return Next::DropStamp;
             }
-            // A refused command must not be executed after a write that stands behind it.
+            // Preserve order: a rejected command must not be retried if a later write has been
+            // executed.
             let is_in_order = |first| stamped().all(|(at, reply)| at < first || is_refusal(reply));
             match replies.iter().position(is_refusal) {
                 Some(first) if !request.is_transaction && is_in_order(first) => Next::Repeat,
@@ -100,7 +101,7 @@ fn after_repetition(request: &Request, outcome: &Outcome) -> Next {
 }
 
 fn refuses_stamp(reply: &Value) -> bool {
-    // A script may well answer a TOOLATE of its own, after its writes.
+    // Match the text too: a script may return its own TOOLATE after writing.
     has_code(reply, &["NOONCE"])
         || matches!(reply, Value::Error(text) if text.starts_with("TOOLATE the time is over a minute"))
 }

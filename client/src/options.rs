@@ -1,4 +1,4 @@
-//! How to connect.
+//! Connection options.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use cairn_protocol::resp::Limits;
 use crate::database_id::DatabaseId;
 use crate::tls::Tls;
 
-/// Where to connect and as whom, and the bounds of the connection.
+/// Addresses, credentials, timeouts and limits of a client.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Options {
     /// `host:port`, or the absolute path of a Unix socket.
     pub address: String,
-    /// Where to connect instead when `address` cannot be reached, tried in order.
+    /// Fallback addresses, tried in order when `address` is unreachable.
     pub other_addresses: Vec<String>,
     /// The user to authenticate as; `None` is the default user.
     pub username: Option<String>,
@@ -23,31 +23,32 @@ pub struct Options {
     pub password: Option<String>,
     /// The database.
     pub database: u16,
-    /// A database with a higher number, such as a branch. It takes the place of `database`.
+    /// A 64-bit database number, such as that of a branch. Overrides `database`.
     pub database_number: Option<u64>,
-    /// The name of a database or a branch. It takes the place of both.
+    /// The name of a database or branch. Overrides `database` and `database_number`.
     pub database_name: Option<Arc<str>>,
     /// The connection's name, as CLIENT LIST shows it.
     pub name: Option<String>,
-    /// How long connecting and introducing oneself may take together, at each address.
+    /// Timeout for connecting and the handshake together, per address.
     pub connect_timeout: Duration,
-    /// How long a reply may take; `None` waits for as long as the connection lives.
+    /// Reply timeout; `None` waits as long as the connection is open.
     pub reply_timeout: Option<Duration>,
-    /// Requests that may wait to be sent or answered; more wait for room.
+    /// Maximum number of queued and in-flight requests. Further callers wait.
     pub queue_capacity: usize,
-    /// Bounds on replies.
+    /// Size limits for replies.
     pub limits: Limits,
     /// `None` connects without TLS.
     pub tls: Option<Tls>,
-    /// For how long after its first failure a request is sent again, [where that is safe](crate#failures).
+    /// How long to retry a request after its first failure, [where that is safe](crate#failures).
     pub retry_for: Option<Duration>,
-    /// Whether retries on Cairn cover writes whose connection was lost, [once only](crate#each-write-once).
+    /// Whether writes are retried after a lost connection, with Cairn's [exactly-once
+    /// execution](crate#each-write-once).
     pub once: bool,
-    /// A node that does not answer a ping within this time is left.
+    /// Fail over if a node does not answer a ping within this time.
     pub silence_timeout: Option<Duration>,
     /// Whether commands go [straight to their shard's leader](crate#straight-to-the-leader).
     pub route_to_leaders: bool,
-    /// The size of the cache for which the connections track keys.
+    /// Client-side cache size in bytes. If set, connections enable CLIENT TRACKING.
     pub(crate) cache_bytes: Option<usize>,
 }
 
@@ -68,7 +69,7 @@ impl Options {
             connect_timeout: Duration::from_secs(5),
             reply_timeout: None,
             queue_capacity: 4096,
-            // KEYS may answer more elements than any request has arguments.
+            // A KEYS reply may exceed the argument limit for requests.
             limits: Limits { max_args: u32::MAX as usize, ..Limits::AUTHENTICATED },
             tls: None,
             retry_for: None,
@@ -79,7 +80,8 @@ impl Options {
         }
     }
 
-    /// Retries for 30 s, and leaves a node after 5 s of silence. See [failures](crate#failures).
+    /// Retries for 30 s, and fails over when a node is unresponsive for 5 s. See
+    /// [failures](crate#failures).
     #[must_use]
     pub fn failover(mut self) -> Self {
         self.retry_for = Some(Duration::from_secs(30));
@@ -113,7 +115,7 @@ impl Options {
         self
     }
 
-    /// Another node of the same cluster, where to connect when those named before cannot be reached.
+    /// Adds another node of the same cluster, used when the earlier ones are unreachable.
     #[must_use]
     pub fn or_at(mut self, address: impl Into<String>) -> Self {
         self.other_addresses.push(address.into());
@@ -161,14 +163,14 @@ impl Options {
         self
     }
 
-    /// Bounds the wait for each reply.
+    /// Sets the reply timeout.
     #[must_use]
     pub fn reply_timeout(mut self, timeout: Duration) -> Self {
         self.reply_timeout = Some(timeout);
         self
     }
 
-    /// Bounds the requests that wait.
+    /// Limits the number of queued and in-flight requests.
     #[must_use]
     pub fn queue_capacity(mut self, requests: usize) -> Self {
         self.queue_capacity = requests.max(1);
@@ -178,7 +180,7 @@ impl Options {
 
 impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A URL in the place of an address has its password before the `@`.
+        // Redact the password in case a URL was passed as the address.
         let host = |address: &String| address.rsplit('@').next().unwrap_or_default().to_owned();
         f.debug_struct("Options")
             .field("address", &host(&self.address))

@@ -1,4 +1,4 @@
-//! Requests that are sent together.
+//! Pipelining.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::replies::FromReplies;
 use crate::reply::read;
 use crate::request::Request;
 
-/// Collects requests, then sends them in one write and waits for all replies. Requests of others may
-/// be executed in between, except with [`Pipeline::execute_atomically`].
+/// Collects requests, then sends them in one write and waits for all replies. Other clients'
+/// requests may be interleaved, except with [`Pipeline::execute_atomically`].
 #[derive(Clone)]
 #[must_use = "a pipeline does nothing until it is executed"]
 pub struct Pipeline<'a> {
@@ -33,13 +33,13 @@ impl<'a> Pipeline<'a> {
         self
     }
 
-    /// How many requests there are.
+    /// Returns the number of requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.cmds.len()
     }
 
-    /// Whether there are none.
+    /// Whether the pipeline has no requests.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cmds.is_empty()

@@ -1,4 +1,4 @@
-//! From the replies of a pipeline to Rust types.
+//! Conversion of pipeline replies to Rust types.
 
 use cairn_protocol::resp::Value;
 

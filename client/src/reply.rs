@@ -1,11 +1,11 @@
-//! From replies to Rust types.
+//! Conversion of replies to Rust types.
 
 use cairn_protocol::number::parse_f64;
 use cairn_protocol::resp::Value;
 
 use crate::error::Error;
 
-/// A type that some replies can be read as. RESP2's stand-ins for RESP3's types are accepted.
+/// A type that a reply can be converted to. The RESP2 equivalents of RESP3 types are accepted.
 pub trait FromValue: Sized {
     /// Reads a reply that is not an error.
     ///
@@ -14,7 +14,7 @@ pub trait FromValue: Sized {
     fn from_value(value: Value) -> Result<Self, Error>;
 }
 
-/// Makes an error reply an error, and anything else the type that is wanted.
+/// Converts a reply to `T`, or an error reply to `Err`.
 pub(crate) fn read<T: FromValue>(value: Value) -> Result<T, Error> {
     match value {
         Value::Error(text) => Err(Error::Server(text)),
@@ -114,7 +114,7 @@ impl<T: FromValue> FromValue for Option<T> {
     }
 }
 
-/// A list of things that are no bytes: `Vec<u8>` is a string.
+/// An array or set reply. A newtype, because `Vec<u8>` is read as a string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List<T>(pub Vec<T>);
 
@@ -129,7 +129,7 @@ impl<T: FromValue> FromValue for List<T> {
     }
 }
 
-/// Names with something each: RESP3's map or list of pairs, RESP2's flat list.
+/// Key-value pairs: a RESP3 map or array of pairs, or a flat RESP2 array.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pairs<A, B>(pub Vec<(A, B)>);
 

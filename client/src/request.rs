@@ -1,4 +1,4 @@
-//! Commands that are sent together, and the prefixes that they get on the wire. Pure.
+//! A group of commands sent together, and their `CAIRN.ONCE` and `CAIRN.IN` prefixes. No I/O.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use crate::database_id::DatabaseId;
 use crate::retry::Effect;
 use crate::stamps::Stamp;
 
-/// The replies to a longer pipeline might use up the room that a shard has for all clients.
+/// Maximum stamped commands per pipeline. More could exhaust the shard's shared space for dedup
+/// records.
 const STAMPED_MAX: usize = 4096;
 
 /// The caller and the connection share a request, so a retry needs no copy of it.
@@ -49,7 +50,8 @@ impl Request {
         Self::new(database, Cmds::Many(cmds), true)
     }
 
-    /// This transaction with DISCARD for EXEC. Under the same stamp it asks for EXEC's reply.
+    /// Returns this transaction with DISCARD instead of EXEC. With the same stamp, it fetches
+    /// EXEC's recorded reply.
     pub(crate) fn discarded(&self) -> Arc<Self> {
         let mut cmds = self.cmds().to_vec();
         cmds.pop();
@@ -75,7 +77,7 @@ impl Request {
         }
     }
 
-    /// The commands without the two that frame a transaction.
+    /// Returns the commands without the enclosing MULTI and EXEC.
     pub(crate) fn callers_cmds(&self) -> &[Cmd] {
         match self.cmds() {
             [_, queued @ .., _] if self.is_transaction => queued,
@@ -83,15 +85,15 @@ impl Request {
         }
     }
 
-    /// Whether it writes, and a stamp makes all of its writes safe to repeat.
+    /// Whether the request writes, and a stamp makes all its writes safe to retry.
     pub(crate) fn wants_stamp(&self) -> bool {
         let is_covered = |cmd| can_keep_reply(cmd) || Effect::of(cmd) == Effect::Read;
         let fits = self.is_transaction || self.writes_end <= STAMPED_MAX;
         self.effect != Effect::Read && fits && self.callers_cmds().iter().all(is_covered)
     }
 
-    /// Whether the stamp stands before this command. A read before a write has it too, since its
-    /// repetition would see that write.
+    /// Whether this command is prefixed with the stamp. Reads that precede a write are too, since a
+    /// retry would otherwise see that write.
     pub(crate) fn carries_stamp(&self, at: usize) -> bool {
         if self.is_transaction {
             return at + 1 == self.cmds().len();
@@ -116,7 +118,7 @@ impl Request {
     }
 }
 
-/// Only a shard keeps replies, and not those of commands that wait.
+/// Only shards record replies for deduplication, and not those of blocking commands.
 fn can_keep_reply(cmd: &Cmd) -> bool {
     let Some(spec) = cmd.spec() else { return false };
     let waits = reads_streams(spec.id) && cmd.words().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));

@@ -1,4 +1,4 @@
-//! Decides whether a request is sent again, and when.
+//! Retry policy and backoff.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::options::Options;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The effect of a request on the server. A pipeline has the greatest of its commands.
+/// A request's effect on the server. For a pipeline, the maximum over its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Effect {
-    /// A second execution does no harm.
+    /// Idempotent.
     Read,
-    /// A refusal proves that nothing was executed.
+    /// A transient error proves that nothing was executed.
     Write,
-    /// A refusal proves nothing: a script may answer one after its writes, and one shard may refuse
-    /// its part while another executes its own.
+    /// A transient error proves nothing: a script may return one after writing, and a multi-shard
+    /// command may be partly executed.
     Unknown,
     /// Later commands depend on the connection's state, which a new connection lacks.
     Session,
@@ -39,7 +39,7 @@ impl Effect {
             (Id::ArtifactRead | Id::ArtifactStat | Id::TenantInfo | Id::TenantList, ..) => {
                 Self::Read
             }
-            // FT.CURSOR has the flag of a read, and moves its cursor.
+            // FT.CURSOR is flagged read-only, but advances its cursor.
             (_, AnsweredBy::Server, _) => Self::Unknown,
             _ if spec.flags.contains(Flags::READONLY) => Self::Read,
             (_, AnsweredBy::Script, _) => Self::Unknown,
@@ -50,7 +50,7 @@ impl Effect {
     }
 }
 
-/// The attempts at one request.
+/// Retry state of one request.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     effect: Effect,
@@ -65,19 +65,19 @@ impl Attempts {
         Self { effect, retry_for, first_failure: None, pause: PAUSE_MIN }
     }
 
-    /// Whether a single command is to be sent again. If so, this returns after a pause.
+    /// Returns whether to retry a single command. If so, sleeps for the backoff first.
     pub(crate) async fn again(&mut self, outcome: Result<&[Value], &Error>) -> bool {
         may_repeat(self.effect, false, outcome) && self.back_off(outcome.err()).await
     }
 
-    /// Pauses before the next attempt. False if the time for retries is over.
+    /// Sleeps before the next attempt. Returns false if the retry budget is exhausted.
     pub(crate) async fn back_off(&mut self, error: Option<&Error>) -> bool {
         let Some(limit) = self.retry_for else { return false };
         let spent = self.first_failure.get_or_insert_with(Instant::now).elapsed();
         let Some(left) = limit.checked_sub(spent).filter(|left| !left.is_zero()) else {
             return false;
         };
-        // Clients that lost the same node must not come back in step.
+        // Jitter keeps clients that lost the same node from retrying in lockstep.
         let percent = 50 + RandomState::new().hash_one(()) % 51;
         let pause = (self.pause * percent as u32 / 100).min(left);
         self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -108,7 +108,7 @@ pub(crate) fn may_repeat(
     }
 }
 
-/// Whether a reply is an error that time or another node may cure.
+/// Whether a reply is a transient error: a retry may succeed later or on another node.
 pub(crate) fn is_refusal(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if is_passing(text))
 }
@@ -117,7 +117,7 @@ fn is_passing(error: &str) -> bool {
     matches!(retry_of(code_of(error)), Retry::Later | Retry::Refresh)
 }
 
-/// Whether a reply says that its node is cut off, or is a replica.
+/// Whether a reply shows that the node is partitioned or a read-only replica.
 pub(crate) fn blames_node(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if retry_of(code_of(text)) == Retry::Refresh)
 }

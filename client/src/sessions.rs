@@ -31,7 +31,7 @@ impl Sessions {
     /// Returns whether the condition held.
     async fn set_if(&self, condition: &str, record: &Record) -> Result<bool> {
         let text = Json(record).encode().map_err(|why| StoreError::Encode(why.to_string()))?;
-        // SET takes a deadline in the past, but only a positive one.
+        // SET accepts an expiry time in the past, but it must be positive.
         let deadline_ms = (record.expiry_date.unix_timestamp_nanos() / 1_000_000).max(1) as i64;
         let set = Cmd::new("SET").arg(self.key(&record.id)).arg(text).arg(condition);
         let reply = self.client.call::<Option<()>>(set.arg("PXAT").int(deadline_ms)).await;

@@ -1,4 +1,4 @@
-//! A connected socket that has one user: requests go out, and replies come back while the user waits.
+//! A connected socket with a single owner, for simple request-reply exchanges.
 
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use crate::incoming::Incoming;
 
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
-/// A socket, and the facts about its node.
+/// A socket and the state of its node.
 pub(crate) struct Socket {
-    /// The position of its node among the client's hosts.
+    /// Index of the node in the client's host list.
     pub(crate) host: usize,
     pub(crate) heartbeat: Option<Arc<Heartbeat>>,
     pub(crate) clock: Option<Clock>,
@@ -39,7 +39,7 @@ impl Socket {
         }
     }
 
-    /// Sends requests and waits for as many replies. What the server pushes in between is dropped.
+    /// Sends commands and waits for their replies, discarding push messages.
     pub(crate) async fn ask(&mut self, cmds: &[Cmd]) -> Result<Vec<Value>, Error> {
         self.send(cmds).await?;
         let mut replies = Vec::with_capacity(cmds.len());
@@ -52,7 +52,7 @@ impl Socket {
         Ok(replies)
     }
 
-    /// Sends requests and waits for nothing.
+    /// Sends commands without waiting for replies.
     pub(crate) async fn send(&mut self, cmds: &[Cmd]) -> Result<(), Error> {
         let mut bytes = Vec::new();
         cmds.iter().for_each(|cmd| cmd.encode(&mut bytes));
@@ -62,6 +62,6 @@ impl Socket {
 
 pub(crate) async fn write(writer: &mut Writer, mut bytes: impl Buf) -> Result<(), Error> {
     writer.write_all_buf(&mut bytes).await.map_err(lost)?;
-    // TLS keeps the bytes that the socket did not take at once.
+    // TLS buffers the bytes that the socket did not accept immediately.
     writer.flush().await.map_err(lost)
 }

@@ -1,4 +1,4 @@
-//! The ids and times by which `CAIRN.ONCE` recognises a repetition.
+//! Stamps: the sender ids and timestamps by which `CAIRN.ONCE` deduplicates retries.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,10 +6,10 @@ use cairn_protocol::number::IntText;
 use cairn_protocol::resp::Writer;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// An id that is further ahead of the clock is dropped: the clock was set back.
+/// An id whose timestamp is further ahead than this is dropped: the clock has gone backwards.
 const AHEAD_US_MAX: u64 = 1_000_000;
 
-/// Names one request. An id has one request at a time, and its times rise.
+/// Identifies one request. Each id has one request in flight, with increasing timestamps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     id: [u8; 12],
@@ -28,12 +28,12 @@ impl Stamp {
     }
 }
 
-/// The stamps of answered requests. The newest id is used first, so the server keeps few receipts.
+/// Stamps of completed requests. Ids are reused LIFO, so the server keeps few dedup records.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps(Mutex<Vec<Stamp>>);
 
 impl Stamps {
-    /// `None` if the system gives no random bytes.
+    /// Returns the next stamp, or `None` if the system RNG fails.
     pub(crate) fn take(&self, now_us: u64) -> Option<Stamp> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
         if let Some(last) = last.filter(|last| last.time_us < now_us + AHEAD_US_MAX) {

@@ -1,4 +1,4 @@
-//! Published messages, as a stream that outlives its connections.
+//! Pub/sub subscriptions, as streams that reconnect automatically.
 
 use std::io;
 use std::pin::Pin;
@@ -18,20 +18,20 @@ use crate::hosts::Hosts;
 use crate::reply::FromValue;
 use crate::socket::Socket;
 
-/// So many events wait at most for who reads them. Then no more are read from the server, which keeps
-/// what it may and closes the connection beyond that.
+/// Capacity of the event queue. When it is full, reading stops, and the server buffers up to its
+/// limit before it closes the connection.
 const QUEUED_EVENTS: usize = 128;
-/// How long to wait before the second attempt to connect again; twice as long before each further one.
+/// Initial reconnect backoff, doubled after each failed attempt.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The messages of some channels, as [`Client::subscribe`](crate::Client::subscribe) and its kind return
-/// them: a [`Stream`] on a connection of its own, which closes when this is dropped.
+/// A [`Stream`] of pub/sub messages, from [`Client::subscribe`](crate::Client::subscribe) and its
+/// variants. It has a dedicated connection, which closes on drop.
 ///
-/// A lost connection is made again, and [`Event::Gap`] says so. The stream ends only after an error
-/// that no waiting heals, such as a password that has changed. Who reads slowly holds up the server, not
-/// memory: at its limit (Redis: `client-output-buffer-limit`) the server closes the connection, and
-/// that is a gap too.
+/// After a lost connection it resubscribes and yields [`Event::Gap`]. The stream ends only after a
+/// permanent error, such as a changed password. A slow consumer causes backpressure instead of
+/// memory growth: at its limit (Redis: `client-output-buffer-limit`) the server closes the
+/// connection, which is also a gap.
 #[derive(Debug)]
 #[must_use = "a subscription ends when it is dropped"]
 pub struct Subscription {
@@ -41,25 +41,25 @@ pub struct Subscription {
 /// An item of a [`Subscription`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Something was published.
+    /// A message was published.
     Message(Message),
-    /// The connection was lost and made again: what was published meanwhile is missing.
+    /// The subscription reconnected: messages published in between were missed.
     Gap,
 }
 
-/// Something that was published.
+/// A published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The channel it was published on.
     pub channel: Vec<u8>,
-    /// The pattern that the channel matches, of [`Client::psubscribe`](crate::Client::psubscribe).
+    /// The matching pattern, for [`Client::psubscribe`](crate::Client::psubscribe).
     pub pattern: Option<Vec<u8>>,
     /// The message, as it was published.
     pub payload: Vec<u8>,
 }
 
 impl Subscription {
-    /// Connects and subscribes: what is published after this returned comes.
+    /// Connects and subscribes. Messages published after this returns are delivered.
     pub(crate) async fn open(hosts: &Arc<Hosts>, topics: Topics) -> Result<Self, Error> {
         let (socket, early) = listen(hosts, &topics).await?;
         let (sender, events) = mpsc::channel(QUEUED_EVENTS);
@@ -73,7 +73,7 @@ impl Subscription {
         Ok(Self { events })
     }
 
-    /// The next event; `None` after an error. Dropping the future loses nothing.
+    /// Returns the next event, or `None` after an error. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<Event, Error>> {
         self.events.recv().await
     }
@@ -87,7 +87,6 @@ impl Stream for Subscription {
     }
 }
 
-/// How the names of a subscription are read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Channels,
@@ -95,7 +94,7 @@ pub(crate) enum Kind {
     ShardChannels,
 }
 
-/// The command that subscribes, and how many names it has.
+/// The subscribe command and its number of channels or patterns.
 #[derive(Debug)]
 pub(crate) struct Topics {
     subscribe: Cmd,
@@ -115,14 +114,13 @@ impl Topics {
     }
 }
 
-/// Connects and subscribes. Also returns what was published on the first of the channels before the
-/// last was confirmed.
+/// Connects and subscribes. Also returns the messages received before the last confirmation.
 async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Message>), Error> {
     let mut socket = hosts.connect().await?;
     let subscribing = async {
         socket.send(std::slice::from_ref(&topics.subscribe)).await?;
         let (mut confirmed, mut early) = (0, Vec::new());
-        // Without a name there is an error to come.
+        // With no channels, wait for the server's error.
         while confirmed < topics.count.max(1) {
             match Received::read(socket.incoming.receive().await?)? {
                 Received::Message(message) => early.push(message),
@@ -137,7 +135,7 @@ async fn listen(hosts: &Arc<Hosts>, topics: &Topics) -> Result<(Socket, Vec<Mess
     Ok((socket, early))
 }
 
-/// The same again, until it succeeds or fails for good.
+/// Resubscribes with backoff until it succeeds or fails permanently.
 async fn listen_again(
     hosts: &Arc<Hosts>,
     topics: &Topics,
@@ -158,7 +156,7 @@ async fn listen_again(
     }
 }
 
-/// Passes on what comes, until nobody wants it any more or the server refuses.
+/// Forwards messages across reconnects, until the receiver is dropped or a permanent error occurs.
 async fn feed(
     hosts: &Arc<Hosts>,
     topics: &Topics,
@@ -172,7 +170,7 @@ async fn feed(
                 return;
             }
         }
-        // The remedy is another connection, whatever ended this one.
+        // Reconnect, whatever ended this connection.
         let heartbeat = socket.heartbeat.take();
         tokio::select! {
             _ = forward(&mut socket, events) => {}
@@ -192,7 +190,7 @@ async fn feed(
     }
 }
 
-/// Passes on what one connection brings; returns when it is of no more use.
+/// Forwards the messages of one connection until it fails.
 async fn forward(
     socket: &mut Socket,
     events: &mpsc::Sender<Result<Event, Error>>,
@@ -204,27 +202,27 @@ async fn forward(
     }
 }
 
-/// What comes on the connection of a subscription.
+/// A frame received on a subscriber connection.
 #[derive(Debug, PartialEq)]
 enum Received {
     Message(Message),
-    /// One of the names is subscribed to.
+    /// Confirms one channel or pattern.
     Confirmed,
     Other,
 }
 
 impl Received {
-    /// Reads RESP3's pushes, and the arrays that RESP2 has in their place.
+    /// Parses a RESP3 push or the equivalent RESP2 array.
     ///
     /// # Errors
-    /// The server's; or it has ended the subscription, as when a slot moves to another one.
+    /// An error reply, or the server ended the subscription, as when a slot migrates.
     fn read(value: Value) -> Result<Self, Error> {
         let items = match value {
             Value::Push(items) | Value::Array(items) => items,
             Value::Error(text) => return Err(Error::Server(text)),
             _ => return Ok(Self::Other),
         };
-        // A count where others have a name or a payload is of no interest.
+        // Non-string items (subscription counts) are ignored.
         let mut words = items.into_iter().map(|item| Vec::from_value(item).unwrap_or_default());
         let mut next = || words.next().unwrap_or_default();
         Ok(match &next()[..] {

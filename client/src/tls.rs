@@ -1,4 +1,4 @@
-//! The authorities that the client trusts, and the certificate that it shows.
+//! TLS settings: trusted CAs and the client certificate.
 
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::error::Error;
 
-/// The bundles of Debian, Fedora, SUSE, and of Alpine and macOS.
+/// CA bundle paths on Debian, Fedora, SUSE, and Alpine and macOS.
 const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
@@ -34,7 +34,7 @@ pub struct Tls {
 /// # Errors
 /// All methods: [`Error::Usage`] names the file that cannot be used.
 impl Tls {
-    /// Trusts the authorities in `SSL_CERT_FILE`, or else in the system's bundle.
+    /// Trusts the CAs in `SSL_CERT_FILE`, or else those in the system bundle.
     pub fn system() -> Result<Self, Error> {
         let bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
         let file = env::var_os("SSL_CERT_FILE").map(PathBuf::from).or_else(bundle);
@@ -42,7 +42,7 @@ impl Tls {
         Self::trusting(file.ok_or_else(|| Error::Usage(missing.into()))?)
     }
 
-    /// Trusts only the authorities in this file.
+    /// Trusts only the CAs in this file.
     pub fn trusting(file: impl AsRef<Path>) -> Result<Self, Error> {
         let (file, mut roots) = (file.as_ref(), RootCertStore::empty());
         roots.add_parsable_certificates(certificates(file)?);
@@ -55,7 +55,7 @@ impl Tls {
         Ok(builder.with_root_certificates(roots).with_no_client_auth().into())
     }
 
-    /// Shows this certificate to servers that ask for one.
+    /// Sets the client certificate and key for mutual TLS.
     pub fn identity(self, chain: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, Error> {
         let (chain, key) = (chain.as_ref(), key.as_ref());
         let mut config = Arc::unwrap_or_clone(self.config.0);

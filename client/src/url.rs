@@ -1,4 +1,4 @@
-//! From a URL to options. Errors repeat no part of it: a badly escaped password may stand anywhere.
+//! URL parsing. Errors never quote the URL, since a badly escaped password may end up in any part.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -90,7 +90,7 @@ fn address(text: &str) -> Result<String, Error> {
     Ok(format!("{host}:{}", number::<u16>("a port", port)?))
 }
 
-/// A small number goes where a later [`Options::database`] can replace it.
+/// Stores a small number in the field that a later [`Options::database`] overrides.
 fn with_database(mut options: Options, text: &str) -> Result<Options, Error> {
     if DatabaseName::parse(text.as_bytes()).is_some() {
         return Ok(options.database_name(text));

@@ -1,4 +1,4 @@
-//! A transaction that depends on keys. It has a connection to itself, since WATCH belongs to one.
+//! Optimistic transactions. WATCH is connection state, so each uses a dedicated connection.
 
 use std::sync::Arc;
 
@@ -50,11 +50,11 @@ impl Watch {
         handle.call_on(&self.dedicated.connection, cmd).await
     }
 
-    /// Reads at the node that watches the keys.
+    /// Runs a read on the watching connection.
     ///
     /// # Errors
-    /// See [`Error`]. Nothing is retried, since a new connection would watch nothing. A command that is
-    /// no read is an [`Error::Usage`].
+    /// See [`Error`]. Nothing is retried, since a new connection would watch nothing. Any command
+    /// other than a read is an [`Error::Usage`].
     pub async fn read<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
         if Effect::of(&cmd) != Effect::Read {
             return Err(Error::Usage("Watch::read takes only commands that read".into()));
@@ -71,7 +71,7 @@ impl Watch {
         let Self { client, dedicated } = self;
         let is_own = Arc::ptr_eq(client.hosts(), pipeline.client.hosts());
         let request = pipeline.fitting::<T>()?.into_transaction();
-        // Either would send commands to another database than the caller means.
+        // In either case, commands could go to the wrong database.
         if !is_own || request.effect == Effect::Session {
             let why =
                 "Watch::commit takes a pipeline of its own client, without SELECT and the like";
@@ -80,7 +80,7 @@ impl Watch {
         let attempt = client.attempt(&dedicated.connection, &request).await;
         let replies = match (attempt.next, &attempt.outcome) {
             (Next::DropStamp, _) | (_, Err(Error::NotSent)) => None,
-            // Another connection watches nothing, so it may only ask for the outcome.
+            // A new connection has no watch, so it may only query the outcome.
             (Next::Repeat, Err(_)) => executed(client.retry(request.discarded(), attempt).await?)?,
             _ => executed(attempt.outcome?)?,
         };

@@ -1,4 +1,4 @@
-//! The client against a server of a few lines that says what each test wants to hear.
+//! Client tests against a scripted mock server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,10 @@ use cairn_protocol::resp::{Frames, Limits, RequestDecoder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What the server answers to a request (in lower case, joined by spaces); `None` hangs up.
+/// Maps a request (lowercased, joined by spaces) to its reply; `None` closes the connection.
 type Script = Arc<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>;
 
-/// A server has CAIRN.ONCE only if its script tells this time.
+/// The mock supports CAIRN.ONCE only if its script replies with this time.
 const TIME: &[u8] = b":1000000\r\n";
 const UNKNOWN: &[u8] = b"-ERR unknown command\r\n";
 
@@ -66,7 +66,7 @@ async fn many_tasks_share_a_connection_and_get_their_own_replies() {
         Some(format!("${}\r\n{word}\r\n", word.len()).into_bytes())
     })
     .await;
-    // Fewer places than callers: some wait for room.
+    // More callers than queue capacity, so some must wait.
     let client = Client::open(Options::new(address).queue_capacity(8)).await.unwrap();
     let tasks: Vec<_> = (0..100)
         .map(|i| {
@@ -93,7 +93,7 @@ async fn a_pipeline_answers_each_request() {
         })
     })
     .await;
-    // More requests than the queue has places: a batch never waits for itself.
+    // A pipeline larger than the queue must not deadlock.
     let client = Client::open(Options::new(address).queue_capacity(2)).await.unwrap();
     let pipeline = client.pipeline().cmd(Cmd::new("A")).cmd(Cmd::new("BAD")).cmd(Cmd::new("C"));
     assert_eq!(pipeline.len(), 3);
@@ -178,7 +178,7 @@ async fn what_is_no_reply_closes_the_connection() {
     let error = client.call::<Value>(Cmd::new("NONSENSE")).await.unwrap_err();
     assert!(matches!(error, Error::Protocol(_)), "{error}");
     client.ping().await.unwrap();
-    // A reply that nobody asked for: whatever comes after it cannot be trusted.
+    // After an unsolicited reply, the connection cannot be trusted.
     client.call::<Value>(Cmd::new("TWICE")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     client.ping().await.unwrap();
@@ -237,7 +237,7 @@ async fn old_servers_publish_in_resp2() {
     assert!(matches!(event, Event::Message(message) if message.payload == b"early"));
 }
 
-/// Behind an address that stands for several servers the same id is somebody else's on another one.
+/// When servers share an address, the same client id means a different client on each.
 #[tokio::test]
 async fn a_wait_is_ended_by_id_only_on_the_server_that_gave_it() {
     for servers in [1, 2] {
@@ -254,7 +254,7 @@ async fn a_wait_is_ended_by_id_only_on_the_server_that_gave_it() {
                     format!("${}\r\n{text}\r\n", text.len()).into_bytes()
                 }
                 "client unblock 7" => b":1\r\n".to_vec(),
-                // It waits.
+                // Blocks: no reply.
                 "blpop k 0.000" => Vec::new(),
                 _ => b"+PONG\r\n".to_vec(),
             })
@@ -348,7 +348,7 @@ async fn impatient_callers_get_past_a_silent_host() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_write_in_doubt_keeps_its_stamp_and_is_never_reported_as_refused() {
-    // The replies in turn, of which `cut` hangs up; a letter for each stamp, or `-`; the outcome.
+    // Columns: commands; replies in order (`cut` disconnects); a letter per stamp, or `-`; outcome.
     let rows = [
         ("INCR k", "cut,cut,-TRYAGAIN,-NOONCE,:1", "aaaaa", "Int(1)"),
         ("INCR k", "cut,-WRONGTYPE", "aa", "WRONGTYPE"),

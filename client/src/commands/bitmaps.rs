@@ -1,11 +1,11 @@
-//! Commands on strings as rows of bits.
+//! Bitmap commands.
 
 use crate::client::Client;
 use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::List;
 
-/// In what places are counted.
+/// The unit of range offsets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BitUnit {
     /// Bytes.
@@ -15,14 +15,14 @@ pub enum BitUnit {
     Bit,
 }
 
-/// A part of a string: both places are included, negative ones count from the end.
+/// An inclusive range of a string. Negative offsets count from the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitRange {
-    /// The first place.
+    /// The first offset.
     pub start: i64,
-    /// The last.
+    /// The last offset.
     pub end: i64,
-    /// What they count.
+    /// The unit of both offsets.
     pub unit: BitUnit,
 }
 
@@ -32,42 +32,42 @@ impl BitRange {
     }
 }
 
-/// What BITOP does.
+/// A BITOP operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitOp {
-    /// Ones where all have ones.
+    /// Bitwise AND.
     And,
-    /// Ones where any has.
+    /// Bitwise OR.
     Or,
-    /// Ones where an odd number of them have.
+    /// Bitwise XOR.
     Xor,
-    /// Ones for zeros and zeros for ones; of one string.
+    /// Bitwise NOT of a single source.
     Not,
-    /// Ones where the first alone has ones. Redis has this and the following since 8.2.
+    /// Bits set only in the first source. This and the following need Redis 8.2.
     Diff,
-    /// Ones where others have, and the first has not.
+    /// Bits set in any other source, but not in the first.
     Diff1,
-    /// Ones where the first has and another, too.
+    /// Bits set in the first source and in at least one other.
     AndOr,
-    /// Ones where exactly one has.
+    /// Bits set in exactly one source.
     One,
 }
 
-/// An integer somewhere in a string.
+/// An integer field within a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitField {
     /// Whether it may be negative.
     pub is_signed: bool,
-    /// Its width: 64 at most, 63 if it is unsigned.
+    /// Width in bits: at most 64, or 63 if unsigned.
     pub bits: u8,
-    /// Its first bit.
+    /// Offset in bits.
     pub offset: u64,
 }
 
-/// What becomes of a result that its field cannot hold.
+/// Overflow behaviour of a bit field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// Its lower bits.
+    /// Wrap around.
     #[default]
     Wrap,
     /// The nearest value that the field can hold.
@@ -76,14 +76,14 @@ pub enum Overflow {
     Fail,
 }
 
-/// A part of a BITFIELD.
+/// A BITFIELD operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BitFieldOp {
-    /// Answers the integer.
+    /// Returns the field's value.
     Get(BitField),
-    /// Sets it, and answers the one before.
+    /// Sets the field and returns its old value.
     Set(BitField, i64, Overflow),
-    /// Adds to it, and answers the sum.
+    /// Increments the field and returns its new value.
     Add(BitField, i64, Overflow),
 }
 
@@ -112,7 +112,7 @@ impl BitFieldOp {
 /// # Errors
 /// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type.
 impl Client {
-    /// SETBIT: the bit before. The string is made as long as that takes.
+    /// SETBIT: returns the previous bit. The string grows as needed.
     pub async fn set_bit(
         &self,
         key: impl AsRef<[u8]>,
@@ -122,27 +122,28 @@ impl Client {
         self.call(Cmd::new("SETBIT").arg(key).uint(offset).uint(bit.into())).await
     }
 
-    /// GETBIT: zeros follow a string's end.
+    /// GETBIT: bits past the end of the string are zero.
     pub async fn get_bit(&self, key: impl AsRef<[u8]>, offset: u64) -> Result<bool, Error> {
         self.call(Cmd::new("GETBIT").arg(key).uint(offset)).await
     }
 
-    /// BITCOUNT: how many bits are ones.
+    /// BITCOUNT: returns the number of set bits.
     pub async fn bit_count(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("BITCOUNT").arg(key)).await
     }
 
-    /// BITCOUNT of a part.
+    /// BITCOUNT within a range.
     pub async fn bit_count_in(&self, key: impl AsRef<[u8]>, range: BitRange) -> Result<u64, Error> {
         self.call(range.add_to(Cmd::new("BITCOUNT").arg(key))).await
     }
 
-    /// BITPOS: the first bit that is a one, or a zero; that may be the first behind a string of ones.
+    /// BITPOS: returns the position of the first bit equal to `bit`. In a string of all ones, the
+    /// first zero is just past the end.
     pub async fn bit_pos(&self, key: impl AsRef<[u8]>, bit: bool) -> Result<Option<u64>, Error> {
         self.call(Cmd::new("BITPOS").arg(key).uint(bit.into())).await.map(place)
     }
 
-    /// BITPOS in a part.
+    /// BITPOS within a range.
     pub async fn bit_pos_in(
         &self,
         key: impl AsRef<[u8]>,
@@ -172,7 +173,7 @@ impl Client {
         self.call(Cmd::new("BITOP").arg(word).arg(destination).args(keys)).await
     }
 
-    /// BITFIELD: what each part answers, in order.
+    /// BITFIELD: returns the result of each operation, in order.
     pub async fn bit_field(
         &self,
         key: impl AsRef<[u8]>,
@@ -183,7 +184,7 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// BITFIELD_RO: the integers there.
+    /// BITFIELD_RO: returns the values of the fields.
     pub async fn bit_fields(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,16 +1,16 @@
-//! Commands that wait on the server until there is something: BLPOP and its kind.
+//! Blocking commands, such as BLPOP.
 //!
-//! Each waits on a connection of its own, which is kept for the next. So it holds up nothing that
-//! others send through the same client, and as many may wait at once as the server takes connections.
+//! Each blocks on a dedicated, pooled connection. It therefore does not delay other requests of the
+//! same client, and concurrency is bounded only by the server's connection limit.
 //!
-//! # Waiting no longer
+//! # Cancellation
 //! The future may be dropped at any time, as by [`tokio::select!`] or [`tokio::time::timeout`]. The
-//! server is then told to end the wait. An element that it had taken out by then goes back to the
-//! end of the list that it came from, or into its sorted set; one that [`Client::blmove`] moved stays
-//! where it was moved to. What cannot be saved is an element on its way when the connection is lost
-//! or the program ends, or when one address stands for several servers and the client's other
-//! connection leads to another of them. Where each element counts, move it to a list of those in work
-//! with [`Client::blmove`], and remove it from there once it is done.
+//! client then unblocks the request. An element that was already popped is put back at the same end
+//! of its list, or into its sorted set; an element that [`Client::blmove`] moved stays in the
+//! destination. An element in transit is lost if the connection fails, if the program exits, or if
+//! several servers share one address and the client's other connection reaches a different one. For
+//! a reliable queue, move each element to a processing list with [`Client::blmove`], and remove it
+//! from there when it is done.
 //!
 //! ```no_run
 //! # async fn example(client: cairn_client::Client) -> Result<(), cairn_client::Error> {
@@ -38,15 +38,15 @@ use crate::dedicated::Undo;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, read};
 
-/// `patience` is how long to wait at most, to the millisecond; `None` waits for as long as it takes.
-/// [`Options::reply_timeout`](crate::Options::reply_timeout) is for what the server takes beyond that.
+/// `patience` is the blocking timeout, with millisecond precision; `None` blocks indefinitely.
+/// [`Options::reply_timeout`](crate::Options::reply_timeout) applies on top of it.
 ///
 /// # Errors
 /// All methods: see [`Error`]; the server's WRONGTYPE when a key holds another type. After
-/// [`Error::ConnectionLost`] an element may have been taken out and lost.
+/// [`Error::ConnectionLost`] an element may have been popped and lost.
 impl Client {
-    /// BLPOP: takes the first element of the first of the lists that has one; which list, and the
-    /// element. `None` when none came in time.
+    /// BLPOP: pops the head of the first non-empty list. Returns the key and the element, or `None`
+    /// on timeout.
     pub async fn blpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -66,8 +66,8 @@ impl Client {
         self.wait(cmd, patience, |reply| push_back("RPUSH", reply)).await
     }
 
-    /// BLMPOP: takes up to `count` elements from an end of the first of the lists that has any;
-    /// which list, and the elements. `None` when none came in time.
+    /// BLMPOP: pops up to `count` elements from the first non-empty list. Returns the key and the
+    /// elements, or `None` on timeout.
     pub async fn blmpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -85,8 +85,8 @@ impl Client {
         Ok(popped.map(|(key, elements)| (key, elements.0)))
     }
 
-    /// BLMOVE: takes an element from an end of one list, as soon as there is one, and puts it at an
-    /// end of another, or of the same. `None` when none came in time.
+    /// BLMOVE: waits for an element in `source` and moves it to `destination`, which may be the
+    /// same list. Returns `None` on timeout.
     pub async fn blmove(
         &self,
         source: impl AsRef<[u8]>,
@@ -99,7 +99,8 @@ impl Client {
         self.wait(cmd.arg(seconds(patience)), patience, |_| None).await
     }
 
-    /// BLMOVEM: as [`Client::lmove_many`], as soon as there are enough elements. Empty when they did not come in time.
+    /// BLMOVEM: like [`Client::lmove_many`], but waits for enough elements. The result is empty on
+    /// timeout.
     pub async fn blmove_many(
         &self,
         source: impl AsRef<[u8]>,
@@ -115,8 +116,8 @@ impl Client {
         Ok(moved.map(|list| list.0).unwrap_or_default())
     }
 
-    /// BZPOPMIN: takes out the member with the lowest score of the first of the sorted sets that has
-    /// any; which set, and the member. `None` when none came in time.
+    /// BZPOPMIN: pops the lowest-scored member of the first non-empty sorted set. Returns the key
+    /// and the member, or `None` on timeout.
     pub async fn bzpop_min(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -149,8 +150,8 @@ impl Client {
         Ok(popped.map(|popped| (popped.key, (popped.member, popped.score))))
     }
 
-    /// BZMPOP: takes out up to `count` members of the first of the sorted sets that has any; which
-    /// set, and the members. `None` when none came in time.
+    /// BZMPOP: pops up to `count` members from the first non-empty sorted set. Returns the key and
+    /// the members, or `None` on timeout.
     pub async fn bzmpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -168,9 +169,8 @@ impl Client {
         Ok(popped.map(|(key, members)| (key, members.0)))
     }
 
-    /// Sends any request that may wait on the server, such as `XREAD BLOCK`, on a connection of its
-    /// own. If the future is dropped the server is told to end the wait; what it had done by then
-    /// stays done, and its reply is lost.
+    /// Sends any blocking command, such as `XREAD BLOCK`, on a dedicated connection. Dropping the
+    /// future unblocks the command, but does not undo its effects; its reply is lost.
     pub async fn call_blocking<T: FromValue>(&self, cmd: Cmd) -> Result<T, Error> {
         self.call_dedicated(cmd, None, |_| None).await
     }
@@ -186,7 +186,7 @@ impl Client {
     }
 }
 
-/// The server's seconds, of which 0 means for ever.
+/// Formats a timeout argument in seconds, where 0 means no timeout.
 fn seconds(patience: Option<Duration>) -> String {
     let ms = patience.map_or(0, |patience| millis(patience).max(1));
     format!("{}.{:03}", ms / 1000, ms % 1000)
@@ -198,19 +198,19 @@ fn push_back(name: &str, reply: Value) -> Option<Cmd> {
     Some(Cmd::new(name).arg(key).arg(element))
 }
 
-/// The same for several elements: the one taken out last goes back first.
+/// Undoes a multi-element pop by pushing in reverse order.
 fn push_all_back(name: &str, reply: Value) -> Option<Cmd> {
     let (key, elements): (Vec<u8>, List<Vec<u8>>) = read(reply).ok()?;
     Some(Cmd::new(name).arg(key).args(elements.0.into_iter().rev()))
 }
 
-/// Undoes BZPOPMIN and its kind. A score that a member was given meanwhile is newer.
+/// Undoes a sorted-set pop. NX preserves a score that was set in the meantime.
 fn add_back(key: Vec<u8>, members: impl IntoIterator<Item = Scored>) -> Cmd {
     let members = members.into_iter().map(|(member, score)| (score, member));
     with_members(Cmd::new("ZADD").arg(key).arg("NX"), members)
 }
 
-/// What BZPOPMIN and BZPOPMAX answer.
+/// The reply of BZPOPMIN and BZPOPMAX.
 struct Popped {
     key: Vec<u8>,
     member: Vec<u8>,

@@ -13,7 +13,7 @@ impl Client {
         self.call(Cmd::new("PING")).await
     }
 
-    /// What the server says of itself: all sections, or one.
+    /// INFO: returns server information, optionally of one section.
     ///
     /// # Errors
     /// See [`Error`].

@@ -12,57 +12,57 @@ use crate::database_id::DatabaseId;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
-/// The facts of a database, a branch or a snapshot. Fields that a reply lacks are zero.
+/// Information about a database, branch or snapshot. Fields missing from the reply are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Database {
     /// The number by which it is selected.
     pub db: u64,
-    /// The name of a snapshot, or that by which a database or a branch is selected.
+    /// The name of the snapshot, database or branch.
     pub name: Vec<u8>,
-    /// Its keys.
+    /// Number of keys.
     pub keys: u64,
-    /// Their size.
+    /// Total size of the keys, in bytes.
     pub bytes: u64,
     /// When it was last used, in ms since the Unix epoch.
     pub used_ms: u64,
-    /// For how long it stays after that; 0 is for ever.
+    /// Time to live after the last use, in ms; 0 means no expiry.
     pub ttl_ms: u64,
     /// The branches of its family.
     pub branches: Vec<u64>,
 }
 
-/// Rules for a database. Those that are None stay as they are.
+/// Database settings. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseRules<'a> {
-    /// For how long it stays after its last use.
+    /// Time to live after the last use.
     pub ttl: Option<Duration>,
-    /// The limit of its family.
+    /// Memory quota of the database with its snapshots and branches, in bytes.
     pub max_bytes: Option<u64>,
-    /// Which keys make room, in the words of `maxmemory-policy`.
+    /// Eviction policy, as for `maxmemory-policy`.
     pub policy: Option<&'a str>,
-    /// How many snapshots it keeps.
+    /// Number of snapshots to retain.
     pub keep: Option<u64>,
-    /// How many branches it may have.
+    /// Maximum number of branches.
     pub branches: Option<u64>,
 }
 
-/// Another state than the selected database's.
+/// The state to compare the selected database with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Other<'a> {
-    /// Its snapshot of that name.
+    /// One of its snapshots, by name.
     Snapshot(&'a [u8]),
-    /// The database of that number.
+    /// Another database, by number.
     Database(u64),
 }
 
 /// A page of the keys in which a database differs from another state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
-    /// Where the next page begins; 0 after the last.
+    /// Cursor of the next page; 0 after the last.
     pub cursor: u64,
     /// Keys that only the database has.
     pub added: Vec<Vec<u8>>,
-    /// Keys with another type, value or deadline.
+    /// Keys whose type, value or expiry time differs.
     pub changed: Vec<Vec<u8>>,
     /// Keys that only the other state has.
     pub removed: Vec<Vec<u8>>,
@@ -133,13 +133,13 @@ pub(super) fn with_option(cmd: Cmd, name: &str, value: Option<u64>) -> Cmd {
 /// # Errors
 /// All methods: see [`Error`].
 impl Client {
-    /// Keeps the database as it is now under a name, in the place of a snapshot that has the name. Returns the number
-    /// by which the snapshot is selected.
+    /// Takes a snapshot of the database, replacing any of the same name. Returns the snapshot's
+    /// database number.
     pub async fn db_snapshot(&self, name: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(command("SNAPSHOT").arg(name).arg("REPLACE")).await
     }
 
-    /// Its snapshots, the newest first.
+    /// Lists the database's snapshots, newest first.
     pub async fn db_snapshots(&self) -> Result<Vec<Database>, Error> {
         self.call(command("SNAPSHOTS")).await.map(|List(all)| all)
     }
@@ -149,12 +149,13 @@ impl Client {
         self.call(command("DROP").arg(name)).await
     }
 
-    /// Gives the database the keys of a snapshot again.
+    /// Rolls the database back to a snapshot.
     pub async fn db_rollback(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
         self.call(command("ROLLBACK").arg(name)).await
     }
 
-    /// Makes a new database of this one, or of a snapshot; returns its number. With a `ttl` it goes by itself.
+    /// Creates a branch of this database or of a snapshot, and returns its number. With a `ttl`,
+    /// the branch expires.
     pub async fn db_branch(
         &self,
         snapshot: Option<&[u8]>,
@@ -163,7 +164,7 @@ impl Client {
         self.call(branch(snapshot, ttl)).await
     }
 
-    /// The same with a name, which no other branch of the family may have.
+    /// Creates a named branch. The name must be unique within the family.
     pub async fn db_branch_named(
         &self,
         name: &str,
@@ -173,17 +174,17 @@ impl Client {
         self.call(branch(snapshot, ttl).arg("NAME").arg(name)).await
     }
 
-    /// Gives the database the keys of a branch.
+    /// Replaces the database's contents with those of a branch.
     pub async fn db_adopt(&self, branch: impl Into<DatabaseId>) -> Result<(), Error> {
         self.call(command_about("ADOPT", branch)).await
     }
 
-    /// The page at `cursor` (0 begins) of the keys in which the database differs from `other`.
+    /// Returns a page of the keys that differ from `other`. Start with cursor 0.
     pub async fn db_diff(&self, cursor: u64, other: Other<'_>) -> Result<Differences, Error> {
         self.differences(cursor, Some(other)).await
     }
 
-    /// The same of the keys that this branch has changed since its fork, or its last merge.
+    /// Returns a page of the keys that this branch has changed since it was forked or last merged.
     pub async fn db_diff_from_base(&self, cursor: u64) -> Result<Differences, Error> {
         self.differences(cursor, None).await
     }
@@ -198,7 +199,7 @@ impl Client {
         Ok(Differences { cursor, added, changed, removed })
     }
 
-    /// Sets its rules.
+    /// Changes the database's settings.
     pub async fn db_set(&self, rules: DatabaseRules<'_>) -> Result<(), Error> {
         let cmd =
             rules.policy.into_iter().fold(command("SET"), |cmd, it| cmd.arg("POLICY").arg(it));
@@ -211,28 +212,32 @@ impl Client {
         self.call(options.into_iter().fold(cmd, |cmd, (name, it)| with_option(cmd, name, it))).await
     }
 
-    /// Has it take a snapshot every so many seconds if it has changed, and keep so many of these. Two zeros end that.
+    /// Schedules a snapshot every `seconds` seconds if the database has changed, retaining `keep`
+    /// of them. Two zeros cancel the schedule.
     pub async fn db_schedule(&self, seconds: u64, keep: u64) -> Result<(), Error> {
         self.call(command("SET").arg("SCHEDULE").uint(seconds).uint(keep)).await
     }
 
-    /// Its size, last use and rules.
+    /// Returns the database's size, last use and settings.
     pub async fn db_info(&self) -> Result<Database, Error> {
         self.call(command("INFO")).await
     }
 
-    /// Deletes it with its snapshots, and with its branches unless it is one.
+    /// Deletes the database and its snapshots. Unless it is itself a branch, also deletes its
+    /// branches.
     pub async fn db_forget(&self) -> Result<(), Error> {
         self.call(command("FORGET")).await
     }
 
-    /// The page at `cursor` (0 begins) of the databases from 16 on and the branches, after the next cursor.
+    /// Lists branches and databases numbered 16 or higher. Returns the next cursor and a page;
+    /// start with cursor 0.
     pub async fn db_list(&self, cursor: u64) -> Result<(u64, Vec<Database>), Error> {
         let (cursor, [found]) = page(self.call(command("LIST").uint(cursor)).await?)?;
         Ok((cursor, found))
     }
 
-    /// The same of those whose names begin with `prefix`. A page before the last may be empty.
+    /// Like [`Client::db_list`], for names that start with `prefix`. A page before the last may be
+    /// empty.
     pub async fn db_list_named(
         &self,
         cursor: u64,

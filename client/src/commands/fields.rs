@@ -1,4 +1,4 @@
-//! Commands on hash fields that expire. Redis has them since 7.4, those that read or set values since 8.0.
+//! Hash field expiration. Needs Redis 7.4, or 8.0 for the commands that also read or set values.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::List;
 
-/// What became of a field that was to expire.
+/// The result of setting a field's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldExpiry {
     /// There is no such field.
     Missing,
     /// The condition did not hold.
     Unchanged,
-    /// It expires then.
+    /// The expiry time was set.
     Set,
     /// The time had passed already, and the field was deleted.
     Deleted,
@@ -49,7 +49,7 @@ fn add_fields(cmd: Cmd, fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> C
 /// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type, and an error when no
 /// field is named.
 impl Client {
-    /// HPEXPIRE and HPEXPIREAT: what became of each field.
+    /// HPEXPIRE and HPEXPIREAT: returns the result for each field.
     pub async fn hexpire(
         &self,
         key: impl AsRef<[u8]>,
@@ -72,7 +72,7 @@ impl Client {
         Ok(told.into_iter().map(became).collect())
     }
 
-    /// HPTTL: how long each field lives, to the millisecond.
+    /// HPTTL: returns each field's TTL, with millisecond precision.
     pub async fn httl(
         &self,
         key: impl AsRef<[u8]>,
@@ -100,7 +100,7 @@ impl Client {
         Ok(told.into_iter().map(|at| u64::try_from(at).ok()).collect())
     }
 
-    /// HPERSIST: of each field whether a time to live was taken away.
+    /// HPERSIST: returns whether each field's TTL was removed.
     pub async fn hpersist(
         &self,
         key: impl AsRef<[u8]>,
@@ -111,8 +111,7 @@ impl Client {
         Ok(told.into_iter().map(|told| told == 1).collect())
     }
 
-    /// HGETEX: the value of each field, or `None` where there is none; those that exist expire from now on,
-    /// or live for ever.
+    /// HGETEX: returns each field's value (`None` if missing), and sets or removes its TTL.
     pub async fn hget_ex(
         &self,
         key: impl AsRef<[u8]>,
@@ -154,7 +153,7 @@ impl Client {
             .await
     }
 
-    /// HGETDEL: the value of each field, or `None` where there is none; they are deleted.
+    /// HGETDEL: deletes the fields and returns their values (`None` if missing).
     pub async fn hget_del(
         &self,
         key: impl AsRef<[u8]>,

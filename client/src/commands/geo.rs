@@ -1,4 +1,4 @@
-//! Commands on positions, which are members of sorted sets. GEORADIUS and its like go through GEOSEARCH.
+//! Geospatial commands, on sorted sets. Use GEOSEARCH instead of GEORADIUS and its variants.
 
 use cairn_protocol::number::push_f64;
 use cairn_protocol::resp::Value;
@@ -8,7 +8,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List, read, unexpected};
 
-/// A place on the earth, in degrees.
+/// Geographic coordinates, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Position {
     /// From -180 to 180, eastwards.
@@ -17,7 +17,7 @@ pub struct Position {
     pub latitude: f64,
 }
 
-/// What lengths are given in.
+/// A unit of distance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unit {
     /// Metres.
@@ -42,16 +42,16 @@ impl Unit {
     }
 }
 
-/// Around what to search.
+/// The centre of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Centre<'a> {
     /// A member of the set.
     Member(&'a [u8]),
-    /// A place.
+    /// Explicit coordinates.
     Position(Position),
 }
 
-/// How far.
+/// The shape and size of the search area.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Reach {
     /// A circle of this radius.
@@ -60,7 +60,7 @@ pub enum Reach {
     Box(f64, f64),
 }
 
-/// In which order, by their distance from the centre.
+/// Sort order, by distance from the centre.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GeoOrder {
     /// The nearest first.
@@ -69,30 +69,30 @@ pub enum GeoOrder {
     Farthest,
 }
 
-/// How many members a search finds at most.
+/// The limit on search results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GeoCount {
     /// All.
     #[default]
     All,
-    /// The first so many, by the order; the nearest where there is none.
+    /// The first N in sort order, or the nearest N if no order is given.
     First(u64),
-    /// Any so many, which takes less time.
+    /// Any N matches, which is faster.
     Any(u64),
 }
 
-/// What GEOSEARCH looks for.
+/// A GEOSEARCH query.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct GeoSearch<'a> {
-    /// Around what.
+    /// The centre of the area.
     pub centre: Centre<'a>,
-    /// How far.
+    /// The shape and size of the area.
     pub reach: Reach,
-    /// What the reach is given in, and distances that are answered.
+    /// The unit of `reach` and of returned distances.
     pub unit: Unit,
-    /// In which order.
+    /// The sort order.
     pub order: Option<GeoOrder>,
-    /// How many.
+    /// The limit on results.
     pub count: GeoCount,
 }
 
@@ -130,19 +130,19 @@ fn order_and_count(cmd: Cmd, order: Option<GeoOrder>, count: GeoCount) -> Cmd {
     }
 }
 
-/// What GEOSEARCH looks for between the sides of a polygon. Valkey has it since 9.0.
+/// A GEOSEARCH query within a polygon, as in Valkey 9.0.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct GeoPolygon<'a> {
     /// Three vertices at least.
     pub vertices: &'a [Position],
-    /// In which order, by the distance from the middle of the vertices.
+    /// The sort order, by distance from the centroid of the vertices.
     pub order: Option<GeoOrder>,
-    /// How many.
+    /// The limit on results.
     pub count: GeoCount,
 }
 
 impl<'a> GeoPolygon<'a> {
-    /// All members between these vertices, in no order.
+    /// Matches all members within the polygon, unsorted.
     #[must_use]
     pub fn new(vertices: &'a [Position]) -> Self {
         Self { vertices, order: None, count: GeoCount::All }
@@ -171,11 +171,11 @@ impl FromValue for Position {
 /// A member that was found.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GeoFound {
-    /// Its name.
+    /// The member's name.
     pub member: Vec<u8>,
-    /// From the centre, in the unit of the search.
+    /// Distance from the centre, in the unit of the search.
     pub distance: f64,
-    /// Where it is.
+    /// The member's coordinates.
     pub position: Position,
 }
 
@@ -207,7 +207,7 @@ impl Client {
         self.call(members.fold(cmd, |cmd, (place, member)| place.add_to(cmd).arg(member))).await
     }
 
-    /// GEODIST: how far two members are from each other, or `None` when one is no member.
+    /// GEODIST: returns the distance between two members, or `None` if either is missing.
     pub async fn geodist(
         &self,
         key: impl AsRef<[u8]>,
@@ -218,7 +218,7 @@ impl Client {
         self.call(Cmd::new("GEODIST").arg(key).arg(from).arg(to).arg(unit.word())).await
     }
 
-    /// GEOPOS: where each is, or `None` where it is no member.
+    /// GEOPOS: returns each member's position (`None` if missing).
     pub async fn geopos(
         &self,
         key: impl AsRef<[u8]>,
@@ -227,7 +227,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("GEOPOS").arg(key).args(members)).await.map(|list| list.0)
     }
 
-    /// GEOHASH: the standard geohash of each, or `None` where it is no member.
+    /// GEOHASH: returns each member's standard geohash (`None` if missing).
     pub async fn geohash(
         &self,
         key: impl AsRef<[u8]>,
@@ -279,8 +279,8 @@ impl Client {
         self.call(cmd.flag("STOREDIST", distances)).await
     }
 
-    /// GEOSEARCHSTORE: makes `to` a sorted set of the members in an area; how many it has. Their scores are
-    /// positions, or with `distances` how far they are from the centre.
+    /// GEOSEARCHSTORE: stores the members in an area as the sorted set `to`, and returns their
+    /// number. Scores are positions or, with `distances`, distances from the centre.
     pub async fn geosearch_store(
         &self,
         to: impl AsRef<[u8]>,

@@ -23,7 +23,7 @@ impl Client {
             .await
     }
 
-    /// HSETNX: whether the field was set, which it is not when it exists.
+    /// HSETNX: sets the field unless it exists. Returns whether it was set.
     pub async fn hset_nx(
         &self,
         key: impl AsRef<[u8]>,
@@ -51,7 +51,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("HMGET").arg(key).args(fields)).await.map(|list| list.0)
     }
 
-    /// HGETALL: all fields with their values. [`Client::hscan`] is kinder to a large hash.
+    /// HGETALL: returns all fields and values. Prefer [`Client::hscan`] for a large hash.
     pub async fn hget_all(&self, key: impl AsRef<[u8]>) -> Result<Vec<Field>, Error> {
         self.call::<Pairs<_, _>>(Cmd::new("HGETALL").arg(key)).await.map(|pairs| pairs.0)
     }
@@ -80,7 +80,7 @@ impl Client {
         self.call(Cmd::new("HLEN").arg(key)).await
     }
 
-    /// HEXISTS: whether there is that field.
+    /// HEXISTS: whether the field exists.
     pub async fn hexists(
         &self,
         key: impl AsRef<[u8]>,
@@ -98,7 +98,7 @@ impl Client {
         self.call(Cmd::new("HSTRLEN").arg(key).arg(field)).await
     }
 
-    /// HINCRBY: the field's integer after adding to it; one that does not exist counts as 0.
+    /// HINCRBY: increments the field and returns its new value. A missing field counts as 0.
     pub async fn hincr_by(
         &self,
         key: impl AsRef<[u8]>,
@@ -108,7 +108,7 @@ impl Client {
         self.call(Cmd::new("HINCRBY").arg(key).arg(field).int(increment)).await
     }
 
-    /// HINCRBYFLOAT: the field's number after adding to it; one that does not exist counts as 0.
+    /// HINCRBYFLOAT: increments the field and returns its new value. A missing field counts as 0.
     pub async fn hincr_by_float(
         &self,
         key: impl AsRef<[u8]>,
@@ -118,8 +118,8 @@ impl Client {
         self.call(Cmd::new("HINCRBYFLOAT").arg(key).arg(field).arg(increment.to_string())).await
     }
 
-    /// HSCAN: some fields with their values, and the cursor to go on with; 0 starts, and 0 answered
-    /// means the end.
+    /// HSCAN: returns the next cursor and a page of fields and values. Iteration starts and ends
+    /// with cursor 0.
     pub async fn hscan(
         &self,
         key: impl AsRef<[u8]>,
@@ -131,7 +131,7 @@ impl Client {
         Ok((super::cursor(&next)?, fields))
     }
 
-    /// HSCAN with NOVALUES: as [`Client::hscan`], names alone. Redis has it since 7.4.
+    /// HSCAN with NOVALUES: like [`Client::hscan`], but returns only names. Needs Redis 7.4.
     pub async fn hscan_names(
         &self,
         key: impl AsRef<[u8]>,
@@ -143,13 +143,13 @@ impl Client {
         Ok((super::cursor(&next)?, names))
     }
 
-    /// HRANDFIELD: some field's name, or `None` when there is none.
+    /// HRANDFIELD: returns a random field name, or `None` if the key is missing.
     pub async fn hrand_field(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("HRANDFIELD").arg(key)).await
     }
 
-    /// HRANDFIELD with a count: so many different fields, or when it is negative so many that may
-    /// repeat.
+    /// HRANDFIELD: returns up to `count` distinct random fields. A negative count allows
+    /// duplicates.
     pub async fn hrand_fields(
         &self,
         key: impl AsRef<[u8]>,

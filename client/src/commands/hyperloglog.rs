@@ -1,4 +1,4 @@
-//! Commands on HyperLogLogs, which count different elements in 12 KiB, give or take a percent.
+//! HyperLogLog commands: cardinality estimates in 12 KiB, with an error of about 1%.
 
 use crate::client::Client;
 use crate::cmd::Cmd;
@@ -16,7 +16,7 @@ impl Client {
         self.call(Cmd::new("PFADD").arg(key).args(elements)).await
     }
 
-    /// PFCOUNT: about how many different elements all of the keys have seen together.
+    /// PFCOUNT: returns the estimated cardinality of the union of the keys.
     pub async fn pf_count(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -24,7 +24,7 @@ impl Client {
         self.call(Cmd::new("PFCOUNT").args(keys)).await
     }
 
-    /// PFMERGE: adds to the first key what the others have seen.
+    /// PFMERGE: merges `sources` into `destination`.
     pub async fn pf_merge(
         &self,
         destination: impl AsRef<[u8]>,

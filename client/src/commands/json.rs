@@ -1,6 +1,7 @@
-//! JSON documents. Values are JSON text, so that any library can write and read them.
+//! JSON documents. Values are JSON text, so any JSON library can be used.
 //!
-//! Paths begin with `$`. A method that answers for each match has `None` for a match of another type.
+//! Paths start with `$`. Methods with one result per match return `None` for a match of the wrong
+//! type.
 
 use cairn_protocol::resp::Value;
 
@@ -9,7 +10,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List};
 
-/// Options of JSON.SET. The default sets the value as it is, whatever is there.
+/// Options of JSON.SET. The default sets the value unconditionally, without rounding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JsonSetOptions {
     /// Only if the path has a match (`Some(true)`, XX), or only if it has none (`Some(false)`, NX).
@@ -21,7 +22,7 @@ pub struct JsonSetOptions {
 /// A type of floating point numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
-    /// 16 bits, with the range of 32.
+    /// bfloat16: 16 bits, with the range of `f32`.
     Bf16,
     /// 16 bits.
     Fp16,
@@ -47,8 +48,8 @@ fn at(name: &str, key: impl AsRef<[u8]>, path: &str) -> Cmd {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's for a key of another type, and for a path or a text that makes no sense.
-/// Most also fail for a key that does not exist.
+/// All methods: see [`Error`]; a server error for a key of another type, an invalid path or invalid
+/// JSON. Most also fail if the key does not exist.
 impl Client {
     /// JSON.SET: whether the value was set.
     pub async fn json_set(
@@ -75,7 +76,8 @@ impl Client {
         self.call(values.iter().fold(Cmd::new("JSON.MSET"), add)).await
     }
 
-    /// JSON.MERGE: whether the path had a place for the patch. A null in the patch removes a member.
+    /// JSON.MERGE: returns whether the patch could be applied at the path. A null in the patch
+    /// removes a member.
     pub async fn json_merge(
         &self,
         key: impl AsRef<[u8]>,
@@ -135,7 +137,7 @@ impl Client {
         let mut names = Vec::new();
         for item in reply.into_iter().flat_map(|list| list.0) {
             match item {
-                // RESP3 has one more array around them.
+                // RESP3 nests them in an extra array.
                 Value::Array(_) => names.extend(List::<String>::from_value(item)?.0),
                 _ => names.extend(Option::<String>::from_value(item)?),
             }
@@ -143,7 +145,8 @@ impl Client {
         Ok(names)
     }
 
-    /// JSON.NUMINCRBY: the new numbers. `by` is JSON text, so that an integer leaves integers what they are.
+    /// JSON.NUMINCRBY: returns the new values. `by` is JSON text, so that an integer increment
+    /// preserves integer types.
     pub async fn json_num_incr_by(
         &self,
         key: impl AsRef<[u8]>,
@@ -203,7 +206,7 @@ impl Client {
         self.each(at("JSON.ARRINSERT", key, path).int(index).args(values)).await
     }
 
-    /// JSON.ARRINDEX: where the value first stands, or -1.
+    /// JSON.ARRINDEX: returns the index of the first occurrence, or -1.
     pub async fn json_arr_index(
         &self,
         key: impl AsRef<[u8]>,
@@ -266,7 +269,7 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// RESP3 has an array of them, and RESP2 the text of one.
+    /// Reads numbers from a RESP3 array, or from a JSON array in RESP2.
     async fn numbers(&self, cmd: Cmd) -> Result<Vec<Option<f64>>, Error> {
         let reply: Value = self.call(cmd).await?;
         if let Value::Array(_) = reply {

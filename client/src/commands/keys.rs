@@ -8,14 +8,14 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::List;
 
-/// How long a key lives.
+/// A key's time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
     /// There is no such key.
     Missing,
-    /// For ever.
+    /// The key does not expire.
     Unlimited,
-    /// For so long.
+    /// The remaining time.
     Left(Duration),
 }
 
@@ -52,7 +52,7 @@ impl ExpireIf {
 pub struct ScanOptions<'a> {
     /// Only keys that match this pattern.
     pub pattern: Option<&'a [u8]>,
-    /// About how many keys to look at in one call; 0 leaves it to the server.
+    /// Approximate number of keys to examine per call; 0 uses the server's default.
     pub count: u64,
     /// Only keys that hold this type.
     pub key_type: Option<&'a str>,
@@ -69,7 +69,7 @@ impl Client {
         self.call(Cmd::new("DEL").args(keys)).await
     }
 
-    /// UNLINK: as DEL, the memory being freed later.
+    /// UNLINK: like DEL, but frees the memory asynchronously.
     pub async fn unlink(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -77,7 +77,7 @@ impl Client {
         self.call(Cmd::new("UNLINK").args(keys)).await
     }
 
-    /// EXISTS: how many of the keys exist, one named twice counting twice.
+    /// EXISTS: returns how many of the keys exist, counting duplicates.
     pub async fn exists(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -85,7 +85,7 @@ impl Client {
         self.call(Cmd::new("EXISTS").args(keys)).await
     }
 
-    /// TOUCH: how many of the keys exist, their last access being now.
+    /// TOUCH: updates the keys' last access time and returns how many exist.
     pub async fn touch(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -98,7 +98,7 @@ impl Client {
         self.call(Cmd::new("TYPE").arg(key)).await
     }
 
-    /// PTTL: how long the key lives, to the millisecond.
+    /// PTTL: returns the key's TTL, with millisecond precision.
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Ttl, Error> {
         Ok(match self.call::<i64>(Cmd::new("PTTL").arg(key)).await? {
             ..=-2 => Ttl::Missing,
@@ -128,7 +128,7 @@ impl Client {
         self.call(condition.add_to(cmd)).await
     }
 
-    /// PERSIST: whether a time to live was taken away.
+    /// PERSIST: returns whether a TTL was removed.
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.call(Cmd::new("PERSIST").arg(key)).await
     }
@@ -138,7 +138,7 @@ impl Client {
         self.call(Cmd::new("RENAME").arg(from).arg(to)).await
     }
 
-    /// RENAMENX: whether it was renamed, which it is not when `to` exists.
+    /// RENAMENX: renames the key unless `to` exists. Returns whether it was renamed.
     pub async fn rename_nx(
         &self,
         from: impl AsRef<[u8]>,
@@ -163,18 +163,18 @@ impl Client {
         self.call(cmd.flag("REPLACE", replace)).await
     }
 
-    /// MOVE: whether the key was moved, which it is not when it exists there.
+    /// MOVE: moves the key unless it exists in `database`. Returns whether it was moved.
     pub async fn move_key(&self, key: impl AsRef<[u8]>, database: u16) -> Result<bool, Error> {
         self.call(Cmd::new("MOVE").arg(key).uint(database.into())).await
     }
 
-    /// KEYS: all keys that match a pattern. [`Client::scan`] is kinder to a large database.
+    /// KEYS: returns all keys that match a pattern. Prefer [`Client::scan`] for a large database.
     pub async fn keys(&self, pattern: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("KEYS").arg(pattern)).await.map(|list| list.0)
     }
 
-    /// SCAN: some keys, and the cursor to go on with; 0 starts, and 0 answered means the end. A key
-    /// that is there all the time comes at least once.
+    /// SCAN: returns the next cursor and a page of keys. Iteration starts and ends with cursor 0. A
+    /// key that exists throughout is returned at least once.
     pub async fn scan(
         &self,
         cursor: u64,
@@ -189,8 +189,8 @@ impl Client {
         Ok((super::cursor(&next)?, keys))
     }
 
-    /// CLUSTERSCAN: some keys of a cluster, and the cursor to go on with, by which they are found; `0` starts, and
-    /// `0` answered means the end.
+    /// CLUSTERSCAN: returns the next cursor and a page of the cluster's keys. The request is routed
+    /// by its cursor. Iteration starts and ends with cursor `0`.
     pub async fn cluster_scan(
         &self,
         cursor: &str,
@@ -210,7 +210,8 @@ impl Client {
         self.call(Cmd::new("DUMP").arg(key)).await
     }
 
-    /// RESTORE: makes the key what DUMP answered. Without `replace` an existing key is an error.
+    /// RESTORE: creates the key from a DUMP payload. Without `replace`, an existing key is an
+    /// error.
     pub async fn restore(
         &self,
         key: impl AsRef<[u8]>,
@@ -220,7 +221,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (time, is_moment) = match expiry {
             None => (0, false),
-            // 0 would be for ever.
+            // 0 would mean no expiry.
             Some(Expiry::In(time)) => (millis(time).max(1), false),
             Some(Expiry::AtMs(at)) => (at.max(1), true),
         };
@@ -228,8 +229,9 @@ impl Client {
         self.call(cmd.flag("REPLACE", replace).flag("ABSTTL", is_moment)).await
     }
 
-    /// MIGRATE: moves keys to a database of another server, which takes at most `timeout` for anything.
-    /// Without `replace` a key that exists there is an error. Whether any of them existed here.
+    /// MIGRATE: moves keys to a database of another server; `timeout` applies to each exchange with
+    /// it. Without `replace`, a key that exists there is an error. Returns whether any of the keys
+    /// existed here.
     pub async fn migrate(
         &self,
         (host, port): (&str, u16),
@@ -244,7 +246,7 @@ impl Client {
         Ok(moved != "NOKEY")
     }
 
-    /// RANDOMKEY: some key, or `None` when there is none.
+    /// RANDOMKEY: returns a random key, or `None` if the database is empty.
     pub async fn random_key(&self) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("RANDOMKEY")).await
     }
@@ -269,7 +271,7 @@ impl Client {
         self.call(Cmd::new("SWAPDB").uint(a.into()).uint(b.into())).await
     }
 
-    /// OBJECT ENCODING: how the value is kept, or `None` when the key does not exist.
+    /// OBJECT ENCODING: returns the value's encoding, or `None` if the key is missing.
     pub async fn object_encoding(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
         self.call(Cmd::new("OBJECT ENCODING").arg(key)).await
     }
@@ -280,7 +282,7 @@ impl Client {
         Ok(seconds.map(Duration::from_secs))
     }
 
-    /// OBJECT FREQ: the logarithmic access counter; an error unless the server evicts by it.
+    /// OBJECT FREQ: returns the logarithmic access counter. Needs an LFU eviction policy.
     pub async fn object_freq(&self, key: impl AsRef<[u8]>) -> Result<Option<u64>, Error> {
         self.call(Cmd::new("OBJECT FREQ").arg(key)).await
     }

@@ -8,9 +8,9 @@ use crate::reply::List;
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The first element's.
+    /// The head.
     Left,
-    /// The last element's.
+    /// The tail.
     Right,
 }
 
@@ -26,11 +26,11 @@ impl End {
 /// Options of LMOVEM and BLMOVEM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveOptions {
-    /// How many elements move at most.
+    /// Maximum number of elements to move.
     pub count: u64,
-    /// None moves unless the list has so many (EXACTLY).
+    /// Move nothing unless the list has at least `count` elements (EXACTLY).
     pub exactly: bool,
-    /// They keep their order (BULK). Otherwise they are pushed in the order in which they were popped (OBO).
+    /// Preserve the elements' order (BULK). Otherwise they are pushed in pop order (OBO).
     pub keep_order: bool,
 }
 
@@ -46,16 +46,17 @@ impl MoveOptions {
 pub enum Place {
     /// Before the pivot.
     Before,
-    /// Behind the pivot.
+    /// After the pivot.
     After,
 }
 
 /// Options of LPOS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PositionOptions {
-    /// The match to begin with: 2 is the second, -1 the last, going backwards; 0 leaves it out.
+    /// The first match to return (RANK): 2 is the second, and -1 is the last, searching backwards.
+    /// 0 omits the option.
     pub rank: i64,
-    /// How many elements to look at; 0 for all.
+    /// Maximum number of elements to examine (MAXLEN); 0 for all.
     pub look_at: u64,
 }
 
@@ -74,7 +75,7 @@ impl PositionOptions {
 /// # Errors
 /// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type.
 impl Client {
-    /// LPUSH: puts elements before the first, one after another; how many there are then.
+    /// LPUSH: prepends the elements one by one and returns the new length.
     pub async fn lpush(
         &self,
         key: impl AsRef<[u8]>,
@@ -83,7 +84,7 @@ impl Client {
         self.call(Cmd::new("LPUSH").arg(key).args(elements)).await
     }
 
-    /// RPUSH: puts elements behind the last; how many there are then.
+    /// RPUSH: appends the elements and returns the new length.
     pub async fn rpush(
         &self,
         key: impl AsRef<[u8]>,
@@ -115,7 +116,7 @@ impl Client {
         self.call(Cmd::new("LPOP").arg(key)).await
     }
 
-    /// LPOP with a count: takes up to so many of the first elements.
+    /// LPOP: pops up to `count` elements from the head.
     pub async fn lpop_many(
         &self,
         key: impl AsRef<[u8]>,
@@ -130,7 +131,7 @@ impl Client {
         self.call(Cmd::new("RPOP").arg(key)).await
     }
 
-    /// RPOP with a count: takes up to so many of the last elements, the last one first.
+    /// RPOP: pops up to `count` elements from the tail, last first.
     pub async fn rpop_many(
         &self,
         key: impl AsRef<[u8]>,
@@ -140,8 +141,8 @@ impl Client {
         Ok(popped.map(|list| list.0).unwrap_or_default())
     }
 
-    /// LMPOP: takes up to `count` elements from an end of the first of the lists that exists;
-    /// which list, and the elements.
+    /// LMPOP: pops up to `count` elements from the first non-empty list. Returns the key and the
+    /// elements.
     pub async fn lmpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -168,7 +169,7 @@ impl Client {
         self.call(Cmd::new("LINDEX").arg(key).int(index)).await
     }
 
-    /// LSET: puts another element at an index; an error of the server's when there is none.
+    /// LSET: replaces the element at an index. Fails if the index is out of range.
     pub async fn lset(
         &self,
         key: impl AsRef<[u8]>,
@@ -195,8 +196,8 @@ impl Client {
         self.call(Cmd::new("LTRIM").arg(key).int(start).int(stop)).await
     }
 
-    /// LINSERT: puts an element beside the first that is `pivot`; how many there are then, `None`
-    /// when there is no list or no pivot.
+    /// LINSERT: inserts an element next to the first occurrence of `pivot`. Returns the new length,
+    /// or `None` if the list or the pivot is missing.
     pub async fn linsert(
         &self,
         key: impl AsRef<[u8]>,
@@ -213,8 +214,8 @@ impl Client {
         Ok(u64::try_from(len).ok().filter(|&len| len > 0))
     }
 
-    /// LREM: removes the first `count` elements that are `element`, the last when it is negative,
-    /// all when it is 0; how many there were.
+    /// LREM: removes the first `count` occurrences of `element` (from the tail if negative, all if
+    /// 0). Returns the number removed.
     pub async fn lrem(
         &self,
         key: impl AsRef<[u8]>,
@@ -234,7 +235,7 @@ impl Client {
         self.call(options.add_to(Cmd::new("LPOS").arg(key).arg(element))).await
     }
 
-    /// LPOS with a count: the indices of up to so many matching elements, of all when it is 0.
+    /// LPOS: returns the indices of up to `count` matches, or of all if it is 0.
     pub async fn lpos_many(
         &self,
         key: impl AsRef<[u8]>,
@@ -246,8 +247,8 @@ impl Client {
         self.call::<List<_>>(options.add_to(cmd)).await.map(|list| list.0)
     }
 
-    /// LMOVE: takes an element from an end of one list and puts it at an end of another, or of the
-    /// same; `None` when there is no list to take from.
+    /// LMOVE: moves an element from `source` to `destination`, which may be the same list. Returns
+    /// `None` if `source` is missing.
     pub async fn lmove(
         &self,
         source: impl AsRef<[u8]>,

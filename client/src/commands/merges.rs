@@ -1,4 +1,4 @@
-//! Merging branches, and the values in which two states of a key differ.
+//! Branch merges and per-key diffs.
 
 use cairn_protocol::resp::Value;
 
@@ -8,7 +8,7 @@ use crate::database_id::DatabaseId;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
-/// Changes of a key that one call asks for.
+/// Number of changes requested per call.
 const PAGE: u64 = 1000;
 
 /// The side that wins conflicts.
@@ -23,13 +23,13 @@ pub enum Winner {
 /// The options of a merge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeOptions {
-    /// Without a winner, a conflict refuses the merge.
+    /// Without a winner, any conflict fails the merge.
     pub winner: Option<Winner>,
-    /// Two changes with the same result are no conflict. That is wrong for counters.
+    /// Identical changes on both sides do not conflict. Unsuitable for counters.
     pub allow_equal: bool,
     /// Nothing changes, and the reply lists the conflicts.
     pub dry_run: bool,
-    /// The branch goes with the merge.
+    /// Delete the branch after the merge.
     pub forget: bool,
 }
 
@@ -37,19 +37,19 @@ pub struct MergeOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Merged {
-    /// Keys that the origin has gained.
+    /// Number of keys added to the origin.
     pub added: u64,
-    /// Keys that have another value or deadline there.
+    /// Number of keys whose value or expiry time changed.
     pub changed: u64,
-    /// Keys that it has lost.
+    /// Number of keys removed from the origin.
     pub removed: u64,
-    /// All conflicts.
+    /// Total number of conflicts.
     pub conflict_count: u64,
-    /// The first thousand of them.
+    /// The first 1000 conflicts.
     pub conflicts: Vec<Conflict>,
 }
 
-/// A place that both sides have changed.
+/// An item that both sides have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The name of a key, or of an index.
@@ -68,13 +68,13 @@ pub struct KeyChanges {
     pub old_type: String,
     /// Its type here.
     pub new_type: String,
-    /// Its deadline in the other state, in ms since the Unix epoch.
+    /// Expiry time in the other state, in ms since the Unix epoch.
     pub old_deadline_ms: Option<u64>,
-    /// Its deadline here.
+    /// Expiry time in this database.
     pub new_deadline_ms: Option<u64>,
-    /// All parts that differ.
+    /// Total number of changes.
     pub count: u64,
-    /// A page of them.
+    /// One page of the changes.
     pub changes: Vec<Change>,
 }
 
@@ -147,7 +147,7 @@ impl FromValue for KeyChanges {
 /// # Errors
 /// All methods: see [`Error`]. A conflict has the [code](Error::code) `CONFLICT`.
 impl Client {
-    /// Brings the changes of a branch into this database, its origin: all of them, or none.
+    /// Atomically merges a branch into this database, its origin.
     pub async fn db_merge(
         &self,
         branch: impl Into<DatabaseId>,
@@ -164,12 +164,14 @@ impl Client {
         self.call(flags.fold(command_about("MERGE", branch), |cmd, (word, _)| cmd.arg(word))).await
     }
 
-    /// Gives the database the keys of a branch, unless that would lose changes of its own.
+    /// Replaces the database's contents with those of a branch, unless its own changes would be
+    /// lost.
     pub async fn db_adopt_if_unchanged(&self, branch: impl Into<DatabaseId>) -> Result<(), Error> {
         self.call(command_about("ADOPT", branch).arg("IFUNCHANGED")).await
     }
 
-    /// Up to a thousand parts, from `offset` on, in which a key differs from `other`; with None, from this branch's base.
+    /// Returns up to 1000 differences between the key and its state in `other`, starting at
+    /// `offset`. `None` compares with this branch's base.
     pub async fn db_changes(
         &self,
         key: impl AsRef<[u8]>,

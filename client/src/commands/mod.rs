@@ -1,7 +1,7 @@
-//! Typed methods by family. Keys and values are anything that is bytes.
+//! Typed methods by command group. Keys and values may be any byte strings.
 //!
-//! Deprecated commands that others replace (GETSET, SETEX, PSETEX, SETNX,
-//! SUBSTR, ZRANGEBYSCORE, GEORADIUS and their like) have no method.
+//! Deprecated commands that have replacements (GETSET, SETEX, PSETEX, SETNX, SUBSTR, ZRANGEBYSCORE,
+//! GEORADIUS and so on) have no method.
 
 pub mod bitmaps;
 pub mod blocking;
@@ -59,7 +59,7 @@ impl Expiry {
 pub struct MemberScanOptions<'a> {
     /// Only names that match this pattern.
     pub pattern: Option<&'a [u8]>,
-    /// About how many members to look at in one call; 0 leaves it to the server.
+    /// Approximate number of members to examine per call; 0 uses the server's default.
     pub count: u64,
 }
 
@@ -75,7 +75,7 @@ impl MemberScanOptions<'_> {
     }
 }
 
-/// The cursor that SCAN and its kind answer.
+/// Parses the cursor of a SCAN-style reply.
 fn cursor(text: &[u8]) -> Result<u64, Error> {
     parse_u64(text).ok_or_else(|| Error::UnexpectedReply {
         wanted: "a cursor",
@@ -83,7 +83,7 @@ fn cursor(text: &[u8]) -> Result<u64, Error> {
     })
 }
 
-/// Milliseconds, rounded up: a key must not expire before its time, nor at once.
+/// Converts to milliseconds, rounding up so that a key never expires early.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Messages that whoever listens gets, and nobody later: PUBLISH, SUBSCRIBE and their kind.
+//! Pub/sub commands. Messages reach only current subscribers.
 //!
 //! ```no_run
 //! # async fn example(client: cairn_client::Client) -> Result<(), cairn_client::Error> {
@@ -24,8 +24,8 @@ use crate::subscription::{Kind, Subscription, Topics};
 /// # Errors
 /// All methods: see [`Error`]; the server's NOPERM when the user may not use a channel.
 impl Client {
-    /// PUBLISH: sends a message to whoever listens to a channel now; how many clients of the server
-    /// that was asked do. In a cluster those of other nodes get it too, and are not counted.
+    /// PUBLISH: sends a message to a channel's subscribers and returns their number on this node.
+    /// Subscribers on other nodes receive it too, but are not counted.
     pub async fn publish(
         &self,
         channel: impl AsRef<[u8]>,
@@ -34,7 +34,7 @@ impl Client {
         self.call(Cmd::new("PUBLISH").arg(channel).arg(payload)).await
     }
 
-    /// SPUBLISH: the same for those who listen by [`Client::ssubscribe`].
+    /// SPUBLISH: publishes to a shard channel; see [`Client::ssubscribe`].
     pub async fn spublish(
         &self,
         channel: impl AsRef<[u8]>,
@@ -43,7 +43,7 @@ impl Client {
         self.call(Cmd::new("SPUBLISH").arg(channel).arg(payload)).await
     }
 
-    /// SUBSCRIBE: what is published on these channels from now on.
+    /// SUBSCRIBE: subscribes to channels.
     pub async fn subscribe(
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -51,7 +51,7 @@ impl Client {
         Subscription::open(self.hosts(), Topics::new(Kind::Channels, channels)).await
     }
 
-    /// PSUBSCRIBE: what is published on the channels whose names match one of these patterns.
+    /// PSUBSCRIBE: subscribes to all channels that match any of the patterns.
     pub async fn psubscribe(
         &self,
         patterns: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -59,8 +59,8 @@ impl Client {
         Subscription::open(self.hosts(), Topics::new(Kind::Patterns, patterns)).await
     }
 
-    /// SSUBSCRIBE: what is published by [`Client::spublish`] on these channels, which must belong to
-    /// one hash slot where slots lie on different servers.
+    /// SSUBSCRIBE: subscribes to shard channels; see [`Client::spublish`]. If slots are sharded
+    /// across servers, the channels must share a hash slot.
     pub async fn ssubscribe(
         &self,
         channels: impl IntoIterator<Item = impl AsRef<[u8]>>,

@@ -1,5 +1,4 @@
-//! Lua on the server: EVAL and its kind for scripts that the client brings along, FCALL for functions
-//! that lie on the server.
+//! Lua scripting: EVAL and its variants for client-supplied scripts, FCALL for stored functions.
 //!
 //! ```no_run
 //! # async fn example(client: cairn_client::Client) -> Result<(), cairn_client::Error> {
@@ -17,8 +16,8 @@
 //! # }
 //! ```
 //!
-//! The result of a script is read as any reply is: a Lua number is an `i64` without its fraction, `nil`
-//! and `false` are `None`, a table is a [`List`](crate::List).
+//! A script's result is converted like any reply: a Lua number is truncated to an `i64`, `nil` and
+//! `false` are `None`, and a table is a [`List`](crate::List).
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
@@ -28,8 +27,8 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List};
 
-/// A script that is sent whole only to a server that does not have it yet, and called by its SHA-1
-/// otherwise. Make it once and keep it.
+/// A script that is called by its SHA-1. The source is sent only if the server has not cached it.
+/// Create it once and reuse it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     source: String,
@@ -38,7 +37,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// A script of this Lua source.
+    /// Creates a script from Lua source.
     #[must_use]
     pub fn new(source: impl Into<String>) -> Self {
         let source = source.into();
@@ -47,21 +46,21 @@ impl Script {
         Self { source, hash, read_only: false }
     }
 
-    /// The server refuses what the script would write (`EVAL_RO`).
+    /// Makes the server reject the script's writes (`EVAL_RO`).
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.read_only = true;
         self
     }
 
-    /// Its SHA-1 in hexadecimal digits, by which servers know it.
+    /// Returns the script's SHA-1 digest in hex.
     #[must_use]
     pub fn hash(&self) -> &str {
         &self.hash
     }
 
-    /// A request with the whole script, for a [`Pipeline`](crate::Pipeline): whether the server has the
-    /// script would show there only after the requests behind it.
+    /// Returns a command with the full source, for a [`Pipeline`](crate::Pipeline), where NOSCRIPT
+    /// would be seen only after the later commands had run.
     #[must_use]
     pub fn to_cmd(
         &self,
@@ -82,14 +81,14 @@ impl Script {
     }
 }
 
-/// `keys` are the script's `KEYS`, all that it touches; `args` its `ARGV`. Where there are none,
-/// `[""; 0]` says so.
+/// `keys` is the script's `KEYS` (all keys that it accesses), and `args` its `ARGV`. Pass `[""; 0]`
+/// for none.
 ///
 /// # Errors
-/// All methods: see [`Error`]; an error that the script raises or returns is the server's.
+/// All methods: see [`Error`]; an error that the script raises or returns is a server error.
 impl Client {
-    /// EVALSHA, and EVAL when the server does not have the script: it is new there, or was restarted, or
-    /// another one has taken over.
+    /// EVALSHA, falling back to EVAL if the script is not cached, as on first use or after a
+    /// restart or failover.
     pub async fn eval_script<T: FromValue>(
         &self,
         script: &Script,
@@ -107,7 +106,7 @@ impl Client {
         }
     }
 
-    /// EVAL: runs a script that is needed once. [`Client::eval_script`] is for those that are not.
+    /// EVAL: runs a one-off script. For repeated use, see [`Client::eval_script`].
     pub async fn eval<T: FromValue>(
         &self,
         source: &str,
@@ -117,7 +116,7 @@ impl Client {
         self.call(with_keys(Cmd::new("EVAL").arg(source), keys).args(args)).await
     }
 
-    /// FCALL: calls a function of a library that the server has.
+    /// FCALL: calls a function of a loaded library.
     pub async fn fcall<T: FromValue>(
         &self,
         function: &str,
@@ -127,7 +126,7 @@ impl Client {
         self.call(with_keys(Cmd::new("FCALL").arg(function), keys).args(args)).await
     }
 
-    /// FCALL_RO: the same for a function that says of itself that it writes nothing.
+    /// FCALL_RO: calls a function that is flagged `no-writes`.
     pub async fn fcall_ro<T: FromValue>(
         &self,
         function: &str,
@@ -137,7 +136,7 @@ impl Client {
         self.call(with_keys(Cmd::new("FCALL_RO").arg(function), keys).args(args)).await
     }
 
-    /// SCRIPT LOAD: gives the server a script before it is needed.
+    /// SCRIPT LOAD: preloads a script into the server's script cache.
     pub async fn script_load(&self, script: &Script) -> Result<(), Error> {
         self.call::<String>(Cmd::new("SCRIPT LOAD").arg(&script.source)).await.map(drop)
     }
@@ -151,7 +150,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SCRIPT EXISTS").args(hashes)).await.map(|list| list.0)
     }
 
-    /// SCRIPT FLUSH: has the server forget all scripts.
+    /// SCRIPT FLUSH: clears the server's script cache.
     pub async fn script_flush(&self) -> Result<(), Error> {
         self.call(Cmd::new("SCRIPT FLUSH")).await
     }
@@ -161,8 +160,8 @@ impl Client {
         self.call(Cmd::new("SCRIPT KILL")).await
     }
 
-    /// FUNCTION LOAD: gives the server a library of functions, in place of the one of that name if
-    /// `replace`; the library's name.
+    /// FUNCTION LOAD: loads a library and returns its name. With `replace`, overwrites a library of
+    /// the same name.
     pub async fn function_load(&self, library: &str, replace: bool) -> Result<String, Error> {
         self.call(Cmd::new("FUNCTION LOAD").flag("REPLACE", replace).arg(library)).await
     }
@@ -179,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_script_knows_its_hash() {
-        // What SCRIPT LOAD answers.
+        // The digest that SCRIPT LOAD returns.
         assert_eq!(Script::new("return 1").hash(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
     }
 }

@@ -1,4 +1,4 @@
-//! Indexes over keys, and searches in them.
+//! Secondary indexes and search.
 
 use cairn_protocol::resp::Value;
 
@@ -13,9 +13,10 @@ use crate::reply::{FromValue, List, Pairs};
 pub struct SearchField<'a> {
     /// The field of a hash, or a path in a document.
     pub path: &'a [u8],
-    /// How queries name it, if they name it otherwise (AS).
+    /// An alias for use in queries (AS).
     pub name: Option<&'a [u8]>,
-    /// How it is searched: `TEXT`, `TAG`, `NUMERIC`, `GEO` or `VECTOR`, with the options behind it, a word each.
+    /// The field type (`TEXT`, `TAG`, `NUMERIC`, `GEO` or `VECTOR`), followed by its options, one
+    /// argument each.
     pub kind: &'a [&'a str],
 }
 
@@ -33,9 +34,9 @@ pub enum IndexOn {
 pub struct SearchOptions<'a> {
     /// Only these fields (RETURN).
     pub fields: Option<&'a [&'a [u8]]>,
-    /// The field to sort by (SORTBY), and whether the greatest comes first.
+    /// The field to sort by (SORTBY), and whether the order is descending.
     pub sort_by: Option<(&'a [u8], bool)>,
-    /// How many to leave out at the beginning, and how many to return at most (LIMIT).
+    /// Offset and maximum count (LIMIT).
     pub limit: Option<(u64, u64)>,
     /// Values that the query names as `$name` (PARAMS).
     pub params: &'a [(&'a [u8], &'a [u8])],
@@ -91,7 +92,7 @@ impl FromValue for Found {
 }
 
 /// # Errors
-/// All methods: see [`Error`]; the server's when there is no such index, or the query makes no sense.
+/// All methods: see [`Error`]; a server error if the index does not exist or the query is invalid.
 impl Client {
     /// FT.CREATE: an index over the keys whose names begin with one of `prefixes`.
     pub async fn ft_create(
@@ -131,12 +132,12 @@ impl Client {
         self.call::<List<_>>(Cmd::new("FT._LIST")).await.map(|list| list.0)
     }
 
-    /// FT.ALIASLIST: the other names of an index.
+    /// FT.ALIASLIST: returns an index's aliases.
     pub async fn ft_alias_list(&self, index: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("FT.ALIASLIST").arg(index)).await.map(|list| list.0)
     }
 
-    /// FT.SEARCH, in dialect 2. A vector is a parameter: the bytes of its numbers, each with its last byte first.
+    /// FT.SEARCH, in dialect 2. Pass a vector as a parameter of little-endian bytes.
     pub async fn ft_search(
         &self,
         index: impl AsRef<[u8]>,

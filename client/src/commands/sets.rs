@@ -50,17 +50,17 @@ impl Client {
         self.call(Cmd::new("SCARD").arg(key)).await
     }
 
-    /// SMEMBERS: all members. [`Client::sscan`] is kinder to a large set.
+    /// SMEMBERS: returns all members. Prefer [`Client::sscan`] for a large set.
     pub async fn smembers(&self, key: impl AsRef<[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         self.call::<List<_>>(Cmd::new("SMEMBERS").arg(key)).await.map(|list| list.0)
     }
 
-    /// SPOP: some member, removed, or `None` when there is none.
+    /// SPOP: removes and returns a random member, or `None` if the key is missing.
     pub async fn spop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("SPOP").arg(key)).await
     }
 
-    /// SPOP with a count: so many members, removed; all of them when there are no more.
+    /// SPOP: removes and returns up to `count` random members.
     pub async fn spop_many(
         &self,
         key: impl AsRef<[u8]>,
@@ -69,13 +69,13 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SPOP").arg(key).uint(count)).await.map(|list| list.0)
     }
 
-    /// SRANDMEMBER: some member, or `None` when there is none.
+    /// SRANDMEMBER: returns a random member, or `None` if the key is missing.
     pub async fn srand_member(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("SRANDMEMBER").arg(key)).await
     }
 
-    /// SRANDMEMBER with a count: so many different members, or when it is negative so many that may
-    /// repeat.
+    /// SRANDMEMBER: returns up to `count` distinct random members. A negative count allows
+    /// duplicates.
     pub async fn srand_members(
         &self,
         key: impl AsRef<[u8]>,
@@ -84,7 +84,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SRANDMEMBER").arg(key).int(count)).await.map(|list| list.0)
     }
 
-    /// SMOVE: whether the member was moved, which it is not when it was not there.
+    /// SMOVE: moves a member. Returns false if it is not in `from`.
     pub async fn smove(
         &self,
         from: impl AsRef<[u8]>,
@@ -94,7 +94,7 @@ impl Client {
         self.call(Cmd::new("SMOVE").arg(from).arg(to).arg(member)).await
     }
 
-    /// SINTER: what is in all of the sets.
+    /// SINTER: returns the intersection of the sets.
     pub async fn sinter(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -102,7 +102,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SINTER").args(keys)).await.map(|list| list.0)
     }
 
-    /// SINTERCARD: how much is in all of the sets, counted up to `limit` (0: without one).
+    /// SINTERCARD: returns the size of the intersection, up to `limit` (0 for no limit).
     pub async fn sinter_card<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
@@ -111,7 +111,7 @@ impl Client {
         self.count_members("SINTERCARD", keys, limit).await
     }
 
-    /// SUNIONCARD: how much is in any of the sets, counted up to `limit` (0: without one).
+    /// SUNIONCARD: returns the size of the union, up to `limit` (0 for no limit).
     pub async fn sunion_card<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
@@ -120,7 +120,7 @@ impl Client {
         self.count_members("SUNIONCARD", keys, limit).await
     }
 
-    /// SDIFFCARD: how much is in the first set and in no other, counted up to `limit` (0: without one).
+    /// SDIFFCARD: returns the size of the difference, up to `limit` (0 for no limit).
     pub async fn sdiff_card<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K, IntoIter: ExactSizeIterator>,
@@ -140,7 +140,7 @@ impl Client {
         self.call(cmd.arg("LIMIT").uint(limit)).await
     }
 
-    /// SINTERSTORE: makes `to` what is in all of the sets; how much that is.
+    /// SINTERSTORE: stores the intersection in `to` and returns its size.
     pub async fn sinter_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -149,7 +149,7 @@ impl Client {
         self.call(Cmd::new("SINTERSTORE").arg(to).args(keys)).await
     }
 
-    /// SUNION: what is in any of the sets.
+    /// SUNION: returns the union of the sets.
     pub async fn sunion(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -157,7 +157,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SUNION").args(keys)).await.map(|list| list.0)
     }
 
-    /// SUNIONSTORE: makes `to` what is in any of the sets; how much that is.
+    /// SUNIONSTORE: stores the union in `to` and returns its size.
     pub async fn sunion_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -166,7 +166,7 @@ impl Client {
         self.call(Cmd::new("SUNIONSTORE").arg(to).args(keys)).await
     }
 
-    /// SDIFF: what is in the first set and in none of the others.
+    /// SDIFF: returns the members of the first set that are in none of the others.
     pub async fn sdiff(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -174,7 +174,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("SDIFF").args(keys)).await.map(|list| list.0)
     }
 
-    /// SDIFFSTORE: makes `to` what is in the first set and in none of the others; how much that is.
+    /// SDIFFSTORE: stores the difference in `to` and returns its size.
     pub async fn sdiff_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -183,7 +183,8 @@ impl Client {
         self.call(Cmd::new("SDIFFSTORE").arg(to).args(keys)).await
     }
 
-    /// SSCAN: some members, and the cursor to go on with; 0 starts, and 0 answered means the end.
+    /// SSCAN: returns the next cursor and a page of members. Iteration starts and ends with cursor
+    /// 0.
     pub async fn sscan(
         &self,
         key: impl AsRef<[u8]>,

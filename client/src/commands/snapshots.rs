@@ -7,39 +7,39 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, unexpected};
 
-/// What is known of a snapshot.
+/// Information about a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// Its name.
     pub name: Vec<u8>,
     /// When it was taken, in ms since the Unix epoch.
     pub taken_ms: u64,
-    /// The last log entry that is whole in it.
+    /// Index of the last log entry that it fully includes.
     pub log_index: u64,
-    /// Bytes that the data took when it was taken.
+    /// Size of the live data when it was taken, in bytes.
     pub live_bytes: u64,
-    /// Blocks kept for it and for older ones alone.
+    /// Blocks retained only for this and older snapshots.
     pub kept_blocks: u64,
 }
 
-/// What is known of all snapshots together.
+/// Totals over all snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotTotals {
-    /// How many there are.
+    /// Number of snapshots.
     pub count: u64,
-    /// How many there may be.
+    /// Maximum number of snapshots.
     pub count_max: u64,
-    /// Bytes that are kept for snapshots alone.
+    /// Bytes retained only for snapshots.
     pub kept_bytes: u64,
 }
 
-/// What a rollback does with snapshots that were taken after the one it goes back to.
+/// How a rollback treats snapshots newer than its target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LaterSnapshots {
-    /// Stand in the way: the rollback is refused.
+    /// Fail the rollback if there are any.
     #[default]
     Refuse,
-    /// Are dropped.
+    /// Drop them.
     Drop,
 }
 
@@ -53,7 +53,7 @@ impl FromValue for Snapshot {
                 "log-index" => snapshot.log_index = u64::from_value(value)?,
                 "live-bytes" => snapshot.live_bytes = u64::from_value(value)?,
                 "kept-blocks" => snapshot.kept_blocks = u64::from_value(value)?,
-                // A newer server may know more.
+                // Ignore fields added by newer servers.
                 _ => {}
             }
         }
@@ -86,7 +86,7 @@ fn cmd(subcommand: &str) -> Cmd {
 /// # Errors
 /// All methods: see [`Error`]. Names have 1 to 255 bytes.
 impl Client {
-    /// CAIRN.SNAPSHOT CREATE: keeps the data of all databases as they are.
+    /// CAIRN.SNAPSHOT CREATE: takes a snapshot of all databases.
     pub async fn snapshot_create(&self, name: impl AsRef<[u8]>) -> Result<(), Error> {
         self.call(cmd("CREATE").arg(name)).await
     }
@@ -96,7 +96,7 @@ impl Client {
         self.call(cmd("DROP").arg(name)).await
     }
 
-    /// CAIRN.SNAPSHOT ROLLBACK: makes the data those of the snapshot again, which stays.
+    /// CAIRN.SNAPSHOT ROLLBACK: restores the data from the snapshot, which is kept.
     pub async fn snapshot_rollback(
         &self,
         name: impl AsRef<[u8]>,
@@ -111,12 +111,12 @@ impl Client {
         Ok(self.call::<List<Snapshot>>(cmd("LIST")).await?.0)
     }
 
-    /// CAIRN.SNAPSHOT INFO of one.
+    /// CAIRN.SNAPSHOT INFO for one snapshot.
     pub async fn snapshot_info(&self, name: impl AsRef<[u8]>) -> Result<Snapshot, Error> {
         self.call(cmd("INFO").arg(name)).await
     }
 
-    /// CAIRN.SNAPSHOT INFO of all together.
+    /// CAIRN.SNAPSHOT INFO: returns the totals over all snapshots.
     pub async fn snapshot_totals(&self) -> Result<SnapshotTotals, Error> {
         self.call(cmd("INFO")).await
     }

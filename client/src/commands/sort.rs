@@ -8,16 +8,15 @@ use crate::reply::List;
 /// Options of SORT. The default sorts all elements as numbers, the smallest first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SortOptions<'a> {
-    /// Sort by what the keys of this pattern hold (BY), a star standing for the element.
+    /// Sort by the values of external keys (BY); `*` in the pattern is replaced by the element.
     pub by: Option<&'a [u8]>,
-    /// How many to leave out at the beginning, and how many to return at most (LIMIT).
+    /// Offset and maximum count (LIMIT).
     pub limit: Option<(u64, u64)>,
-    /// Return what the keys of these patterns hold (GET) instead of the elements; `#` is the
-    /// element itself.
+    /// Return the values of external keys (GET) instead of the elements; `#` is the element itself.
     pub get: &'a [&'a [u8]],
     /// The largest first (DESC).
     pub descending: bool,
-    /// Sort as words, not as numbers (ALPHA).
+    /// Sort lexicographically instead of numerically (ALPHA).
     pub alphabetic: bool,
 }
 
@@ -39,8 +38,8 @@ impl SortOptions<'_> {
 /// # Errors
 /// All methods: see [`Error`]; the server's WRONGTYPE when the key holds no list, set or sorted set.
 impl Client {
-    /// SORT_RO: the elements of a list, a set or a sorted set, sorted; `None` stands for what a
-    /// pattern of GET did not find.
+    /// SORT_RO: returns the sorted elements of a list, set or sorted set. A GET pattern that finds
+    /// nothing yields `None`.
     pub async fn sort(
         &self,
         key: impl AsRef<[u8]>,
@@ -50,7 +49,8 @@ impl Client {
         self.call::<List<_>>(cmd).await.map(|list| list.0)
     }
 
-    /// SORT with STORE: makes `to` a list of what [`Client::sort`] returns; how much that is.
+    /// SORT with STORE: stores the result of [`Client::sort`] as the list `to` and returns its
+    /// length.
     pub async fn sort_store(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,7 +1,7 @@
 //! Stream commands.
 //!
-//! Reads here do not wait. [`Client::xread_follow`] does, and so does XREADGROUP with BLOCK through
-//! [`Client::call_blocking`].
+//! These reads do not block. To block, use [`Client::xread_follow`], or XREADGROUP with BLOCK
+//! through [`Client::call_blocking`].
 
 use cairn_protocol::resp::Value;
 
@@ -26,14 +26,14 @@ impl FromValue for Entry {
     }
 }
 
-/// An entry that XREADGROUP has found for somebody who takes over what others have left.
+/// An entry returned by XREADGROUP with CLAIM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claimed {
     /// The entry.
     pub entry: Entry,
-    /// For how long it was pending; 0 for a new one.
+    /// Idle time in ms; 0 for a new entry.
     pub idle_ms: u64,
-    /// How often it had been delivered; 0 for a new one.
+    /// Number of earlier deliveries; 0 for a new entry.
     pub deliveries: u64,
 }
 
@@ -69,12 +69,12 @@ impl ReadCaps {
     }
 }
 
-/// What is done where groups know of an entry that is to be deleted.
+/// How deleting an entry treats consumer groups' references to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum References {
-    /// It stays pending for whoever was delivered it.
+    /// Keep it in the pending entries lists (KEEPREF).
     Keep,
-    /// All groups forget it.
+    /// Remove it from all pending entries lists (DELREF).
     Delete,
     /// It is deleted only if all groups have read and acknowledged it.
     Acked,
@@ -90,14 +90,14 @@ impl References {
     }
 }
 
-/// What became of an entry that was to be deleted.
+/// The result of deleting an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
-    /// There was none, or it was not pending for the group.
+    /// The entry does not exist, or was not pending in the group.
     Missing,
     /// It is deleted.
     Deleted,
-    /// It stays, for some group has not done with it.
+    /// The entry was kept, because a group still references it.
     Referenced,
 }
 
@@ -112,23 +112,23 @@ impl FromValue for Deletion {
     }
 }
 
-/// What a consumer says of entries that it gives back.
+/// The reason why a consumer releases entries (XNACK).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nack {
-    /// Nothing: the delivery does not count.
+    /// Not a failure: the delivery is not counted.
     Silent,
-    /// It has failed with them.
+    /// This consumer failed to process them.
     Fail,
-    /// Everybody will.
+    /// No consumer can process them.
     Fatal,
 }
 
-/// What trimming a stream leaves.
+/// The entries to keep when trimming a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep<'a> {
-    /// The last so many entries.
+    /// The last N entries (`MAXLEN`).
     Last(u64),
-    /// Those, and some more if that is less work: what is best for most.
+    /// At least the last N entries (`MAXLEN ~`). Cheaper, and usually the best choice.
     About(u64),
     /// The entries from this id on.
     From(&'a str),
@@ -149,11 +149,11 @@ impl Keep<'_> {
 pub struct Consumer<'a> {
     /// The group.
     pub group: &'a str,
-    /// Its own name in it.
+    /// The consumer's name.
     pub name: &'a str,
 }
 
-/// Streams with what was found of each.
+/// Stream keys, each with the entries read.
 type Found = Vec<(Vec<u8>, Vec<Entry>)>;
 
 pub(crate) fn found(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
@@ -161,7 +161,7 @@ pub(crate) fn found(streams: Option<Pairs<Vec<u8>, List<Entry>>>) -> Found {
     streams.into_iter().map(|(key, entries)| (key, entries.0)).collect()
 }
 
-/// Adds keys, and behind them an id for each.
+/// Adds `STREAMS`, the keys, and then an id for each.
 fn with_streams<K: AsRef<[u8]>>(cmd: Cmd, streams: &[(K, &str)]) -> Cmd {
     let cmd = cmd.arg("STREAMS").args(streams.iter().map(|(key, _)| key));
     cmd.args(streams.iter().map(|(_, id)| id))
@@ -171,7 +171,7 @@ fn with_streams<K: AsRef<[u8]>>(cmd: Cmd, streams: &[(K, &str)]) -> Cmd {
 /// All methods: see [`Error`]; the server's WRONGTYPE when the key holds another type, and its NOGROUP
 /// when there is no such group.
 impl Client {
-    /// XADD: puts an entry behind all others, under an id of the server's; which that is.
+    /// XADD: appends an entry and returns its server-generated id.
     pub async fn xadd<F: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -191,8 +191,9 @@ impl Client {
         self.call(with_fields(cmd, fields)).await
     }
 
-    /// XADD with IDMP: an entry that is there once though it is sent again, as it is after a broken connection. `id`
-    /// is its name among those of the producer; the stream remembers it for a while (XCFGSET).
+    /// XADD with IDMP: appends idempotently, so a retry after a lost connection adds no duplicate.
+    /// `id` identifies the entry per producer; the stream remembers it for a limited time
+    /// (XCFGSET).
     pub async fn xadd_once<F: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -232,7 +233,7 @@ impl Client {
         Ok(entries.map(|entries| entries.0).unwrap_or_default())
     }
 
-    /// XDEL: how many of these entries there were.
+    /// XDEL: returns the number of entries deleted.
     pub async fn xdel(
         &self,
         key: impl AsRef<[u8]>,
@@ -241,12 +242,12 @@ impl Client {
         self.call(Cmd::new("XDEL").arg(key).args(ids)).await
     }
 
-    /// XTRIM: how many entries went.
+    /// XTRIM: returns the number of entries removed.
     pub async fn xtrim(&self, key: impl AsRef<[u8]>, keep: Keep<'_>) -> Result<u64, Error> {
         self.call(keep.add_to(Cmd::new("XTRIM").arg(key))).await
     }
 
-    /// XREAD: up to `count` entries of each stream that stand behind the id given with it.
+    /// XREAD: returns up to `count` entries of each stream, after the given id.
     pub async fn xread<K: AsRef<[u8]>>(
         &self,
         streams: &[(K, &str)],
@@ -264,8 +265,8 @@ impl Client {
         self.call(with_streams(caps.add_to(Cmd::new("XREAD")), streams)).await.map(found)
     }
 
-    /// XREADGROUP: up to `count` entries of each stream that nobody of the group was given, with the id
-    /// `>`; with another one those that this consumer was given and has not acknowledged.
+    /// XREADGROUP: returns up to `count` entries of each stream. The id `>` reads entries not yet
+    /// delivered to the group; any other id reads this consumer's pending entries.
     pub async fn xread_group<K: AsRef<[u8]>>(
         &self,
         consumer: Consumer<'_>,
@@ -296,7 +297,7 @@ impl Client {
         self.call(Cmd::new("XACK").arg(key).arg(group).args(ids)).await
     }
 
-    /// XACKDEL: acknowledges entries and deletes them; what became of each.
+    /// XACKDEL: acknowledges and deletes entries. Returns the result for each.
     pub async fn xack_del(
         &self,
         key: impl AsRef<[u8]>,
@@ -308,7 +309,7 @@ impl Client {
         Ok(self.call::<List<Deletion>>(with_ids(cmd, ids)).await?.0)
     }
 
-    /// XDELEX: deletes entries; what became of each.
+    /// XDELEX: deletes entries. Returns the result for each.
     pub async fn xdel_ex(
         &self,
         key: impl AsRef<[u8]>,
@@ -319,7 +320,7 @@ impl Client {
         Ok(self.call::<List<Deletion>>(with_ids(cmd, ids)).await?.0)
     }
 
-    /// XNACK: gives entries back, for others of the group to take; how many were pending.
+    /// XNACK: releases entries for other consumers of the group. Returns how many were pending.
     pub async fn xnack(
         &self,
         key: impl AsRef<[u8]>,
@@ -335,8 +336,8 @@ impl Client {
         self.call(with_ids(Cmd::new("XNACK").arg(key).arg(group).arg(mode), ids)).await
     }
 
-    /// XREADGROUP with CLAIM: up to `count` entries of each stream, first those that were pending for at least
-    /// `idle_ms`, whoever has them, then what is new.
+    /// XREADGROUP with CLAIM: returns up to `count` entries of each stream. Claims any consumer's
+    /// pending entries that have been idle for at least `idle_ms`, then reads new ones.
     pub async fn xread_group_claiming<K: AsRef<[u8]>>(
         &self,
         consumer: Consumer<'_>,
@@ -353,8 +354,8 @@ impl Client {
         Ok(streams.into_iter().map(|(key, entries)| (key, entries.0)).collect())
     }
 
-    /// XAUTOCLAIM: takes over up to `count` entries from `start` on that others were given so many
-    /// milliseconds ago and have not acknowledged; where to go on, `0-0` at the end, and the entries.
+    /// XAUTOCLAIM: claims up to `count` pending entries, from `start`, that have been idle for at
+    /// least `idle_ms`. Returns the next cursor (`0-0` at the end) and the entries.
     pub async fn xautoclaim(
         &self,
         key: impl AsRef<[u8]>,
@@ -369,8 +370,8 @@ impl Client {
         Ok((read(part())?, read::<List<Entry>>(part())?.0))
     }
 
-    /// XGROUP CREATE: makes a group that reads what stands behind `id` (`$`: what comes), and the stream
-    /// if there is none.
+    /// XGROUP CREATE: creates a group that reads the entries after `id` (`$` for new entries only).
+    /// Creates the stream if needed.
     pub async fn xgroup_create(
         &self,
         key: impl AsRef<[u8]>,
@@ -386,7 +387,7 @@ impl Client {
     }
 }
 
-/// Adds ids behind their number.
+/// Adds `IDS`, the count and the ids.
 fn with_ids(cmd: Cmd, ids: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Cmd {
     let ids: Vec<_> = ids.into_iter().collect();
     cmd.arg("IDS").uint(ids.len() as u64).args(ids)

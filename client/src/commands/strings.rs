@@ -6,7 +6,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::List;
 
-/// When SET sets.
+/// The condition of a SET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetIf {
     /// Always.
@@ -18,19 +18,19 @@ pub enum SetIf {
     Missing,
 }
 
-/// What becomes of the time to live.
+/// How a write affects the TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetTtl {
-    /// The key lives for ever.
+    /// Remove the TTL.
     #[default]
     Clear,
-    /// It keeps the time it had.
+    /// Keep the existing TTL.
     Keep,
-    /// It expires.
+    /// Set an expiry time.
     Set(Expiry),
 }
 
-/// Options of SET. The default sets always and for ever.
+/// Options of SET. The default is unconditional, without a TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetOptions {
     /// The condition.
@@ -54,25 +54,25 @@ impl SetOptions {
     }
 }
 
-/// What GETEX does to the time to live.
+/// How GETEX changes the TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GetExTtl {
-    /// The key lives for ever.
+    /// Remove the TTL.
     Persist,
-    /// It expires.
+    /// Set an expiry time.
     Set(Expiry),
 }
 
-/// What a value must be for a command to go on.
+/// A condition on the current value, for compare-and-set or compare-and-delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compare<'a> {
-    /// This one (IFEQ).
+    /// The value equals this one (IFEQ).
     Is(&'a [u8]),
-    /// Any other; for SET the key may also be missing (IFNE).
+    /// The value differs; for SET the key may also be missing (IFNE).
     IsNot(&'a [u8]),
-    /// One with this digest (IFDEQ), which [`Client::digest`] answers.
+    /// The value has this digest (IFDEQ); see [`Client::digest`].
     HasDigest(&'a str),
-    /// One with another digest; for SET the key may also be missing (IFDNE).
+    /// The digest differs; for SET the key may also be missing (IFDNE).
     HasOtherDigest(&'a str),
 }
 
@@ -87,28 +87,28 @@ impl Compare<'_> {
     }
 }
 
-/// What INCREX does to the time to live.
+/// How INCREX changes the TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IncrTtl {
-    /// The key keeps the time it had.
+    /// Keep the existing TTL.
     #[default]
     Keep,
-    /// It lives for ever.
+    /// Remove the TTL.
     Persist,
-    /// It expires.
+    /// Set an expiry time.
     Set(Expiry),
-    /// It expires, unless it had a time already (ENX).
+    /// Set an expiry time only if the key has none (ENX).
     SetIfNone(Expiry),
 }
 
 /// Options of INCREX. The default has no bounds and keeps the time to live.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct IncrOptions<N> {
-    /// The least that the value may become.
+    /// Lower bound of the result.
     pub lower: Option<N>,
-    /// The greatest that it may become.
+    /// Upper bound of the result.
     pub upper: Option<N>,
-    /// What would be out of bounds becomes the bound; else it is not added.
+    /// Clamp an out-of-bounds result. Otherwise the increment is skipped.
     pub saturate: bool,
     /// The time to live.
     pub ttl: IncrTtl,
@@ -139,12 +139,12 @@ impl Client {
         self.call(Cmd::new("GET").arg(key)).await
     }
 
-    /// SET, unconditionally and for ever.
+    /// SET, unconditionally and without a TTL.
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         self.call(Cmd::new("SET").arg(key).arg(value)).await
     }
 
-    /// SET of a `Vec<u8>`, `String` or `Bytes`. A long one is sent without a copy.
+    /// SET of a `Vec<u8>`, `String` or `Bytes`. A large value is sent without a copy.
     pub async fn set_owned(
         &self,
         key: impl AsRef<[u8]>,
@@ -164,8 +164,7 @@ impl Client {
         Ok(self.call::<Option<()>>(cmd).await?.is_some())
     }
 
-    /// SET with GET: the value before, or `None` when there was none; it does not say whether a
-    /// condition held.
+    /// SET with GET: returns the old value, if any. Does not report whether the condition held.
     pub async fn get_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -175,8 +174,8 @@ impl Client {
         self.call(options.add_to(Cmd::new("SET").arg(key).arg(value)).arg("GET")).await
     }
 
-    /// SET if the key holds a value that is wanted: whether the value was set. Redis has it since 8.4, Valkey
-    /// has [`Compare::Is`] since 8.1.
+    /// Compare-and-set: returns whether the value was set. Needs Redis 8.4, or Valkey 8.1 for
+    /// [`Compare::Is`].
     pub async fn set_if(
         &self,
         key: impl AsRef<[u8]>,
@@ -189,7 +188,7 @@ impl Client {
         Ok(self.call::<Option<()>>(options.add_to(cmd)).await?.is_some())
     }
 
-    /// DELEX: whether the key was there, held a value that is wanted, and was deleted. Redis has it since 8.4.
+    /// DELEX: deletes the key if the condition holds, and returns whether it did. Needs Redis 8.4.
     pub async fn del_if(
         &self,
         key: impl AsRef<[u8]>,
@@ -198,7 +197,7 @@ impl Client {
         self.call(condition.add_to(Cmd::new("DELEX").arg(key))).await
     }
 
-    /// DELIFEQ: whether the key held that value, and was deleted. Valkey has it since 9.0.
+    /// DELIFEQ: deletes the key if it holds `value`, and returns whether it did. As in Valkey 9.0.
     pub async fn del_if_eq(
         &self,
         key: impl AsRef<[u8]>,
@@ -207,18 +206,18 @@ impl Client {
         self.call(Cmd::new("DELIFEQ").arg(key).arg(value)).await
     }
 
-    /// DIGEST: 16 hexadecimal digits that stand for the value, or `None` when the key does not exist. Redis has
-    /// it since 8.4.
+    /// DIGEST: returns the value's hash as 16 hex digits, or `None` if the key is missing. Needs
+    /// Redis 8.4.
     pub async fn digest(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
         self.call(Cmd::new("DIGEST").arg(key)).await
     }
 
-    /// GETDEL: the value, deleted.
+    /// GETDEL: deletes the key and returns its value.
     pub async fn get_del(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("GETDEL").arg(key)).await
     }
 
-    /// GETEX: the value, and a new time to live.
+    /// GETEX: returns the value and updates its TTL.
     pub async fn get_ex(
         &self,
         key: impl AsRef<[u8]>,
@@ -232,7 +231,7 @@ impl Client {
         .await
     }
 
-    /// MGET: the value of each key, or `None` where there is none or it is no string.
+    /// MGET: returns each key's value (`None` if missing or not a string).
     pub async fn mget(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -240,7 +239,7 @@ impl Client {
         self.call::<List<_>>(Cmd::new("MGET").args(keys)).await.map(|list| list.0)
     }
 
-    /// MSET: all of them, atomically.
+    /// MSET: sets all keys atomically.
     pub async fn mset<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -248,7 +247,7 @@ impl Client {
         self.call(with_pairs("MSET", pairs)).await
     }
 
-    /// MSETNX: all of them, or none when any key exists; whether they were set.
+    /// MSETNX: sets all keys atomically, unless any exists. Returns whether they were set.
     pub async fn mset_nx<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -256,8 +255,8 @@ impl Client {
         self.call(with_pairs("MSETNX", pairs)).await
     }
 
-    /// MSETEX: all of them, with one time to live, or none where a key is not as the condition wants it; whether
-    /// they were set. Redis has it since 8.4, Valkey since 9.1.
+    /// MSETEX: sets all keys atomically with one TTL, if all meet the condition. Returns whether
+    /// they were set. Needs Redis 8.4 or Valkey 9.1.
     pub async fn mset_ex<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: impl IntoIterator<Item = (K, V)>,
@@ -269,7 +268,7 @@ impl Client {
         self.call(options.add_to(cmd)).await
     }
 
-    /// APPEND: the length afterwards, in bytes.
+    /// APPEND: returns the new length in bytes.
     pub async fn append(
         &self,
         key: impl AsRef<[u8]>,
@@ -283,32 +282,32 @@ impl Client {
         self.call(Cmd::new("STRLEN").arg(key)).await
     }
 
-    /// INCR: the value afterwards.
+    /// INCR: returns the new value.
     pub async fn incr(&self, key: impl AsRef<[u8]>) -> Result<i64, Error> {
         self.call(Cmd::new("INCR").arg(key)).await
     }
 
-    /// DECR: the value afterwards.
+    /// DECR: returns the new value.
     pub async fn decr(&self, key: impl AsRef<[u8]>) -> Result<i64, Error> {
         self.call(Cmd::new("DECR").arg(key)).await
     }
 
-    /// INCRBY: the value afterwards.
+    /// INCRBY: returns the new value.
     pub async fn incr_by(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error> {
         self.call(Cmd::new("INCRBY").arg(key).int(by)).await
     }
 
-    /// DECRBY: the value afterwards.
+    /// DECRBY: returns the new value.
     pub async fn decr_by(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error> {
         self.call(Cmd::new("DECRBY").arg(key).int(by)).await
     }
 
-    /// INCRBYFLOAT: the value afterwards. The server computes in more digits than a double has.
+    /// INCRBYFLOAT: returns the new value. The server computes with more than double precision.
     pub async fn incr_by_float(&self, key: impl AsRef<[u8]>, by: f64) -> Result<f64, Error> {
         self.call(Cmd::new("INCRBYFLOAT").arg(key).arg(by.to_string())).await
     }
 
-    /// INCREX: the value afterwards, and how much was added. Redis has it since 8.8.
+    /// INCREX: returns the new value and the applied increment. Needs Redis 8.8.
     pub async fn incr_ex(
         &self,
         key: impl AsRef<[u8]>,
@@ -329,8 +328,7 @@ impl Client {
         self.call(options.add_to(cmd)).await
     }
 
-    /// SETRANGE: overwrites from `offset` on, zeros before it where there was nothing; the length
-    /// afterwards.
+    /// SETRANGE: overwrites at `offset`, zero-padding if needed. Returns the new length.
     pub async fn set_range(
         &self,
         key: impl AsRef<[u8]>,

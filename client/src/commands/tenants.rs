@@ -1,4 +1,4 @@
-//! Tenants, each of which sees a server of its own: CAIRN.TENANT.
+//! Tenant management (CAIRN.TENANT). Each tenant sees an isolated virtual server.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{FromValue, List, Pairs, read};
 
-/// Limits for a tenant. None leaves one at its default, or as it is. Zero lifts it.
+/// A tenant's quotas. `None` keeps the default or current value; zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TenantLimits<'a> {
-    /// Its memory.
+    /// Memory quota, in bytes.
     pub max_bytes: Option<u64>,
-    /// The keys that make room, in the words of `maxmemory-policy`.
+    /// Eviction policy, as for `maxmemory-policy`.
     pub policy: Option<&'a str>,
-    /// Its connections to each node.
+    /// Maximum connections per node.
     pub connections: Option<u64>,
-    /// Its commands a second at each node.
+    /// Maximum commands per second, per node.
     pub ops: Option<u64>,
-    /// The processor time of these commands, each second.
+    /// CPU time allowed for those commands per second.
     pub cpu: Option<Duration>,
-    /// The time of one script or write.
+    /// Time limit of a single script or write.
     pub time_limit: Option<Duration>,
-    /// The snapshots that each of its databases keeps.
+    /// Number of snapshots retained per database.
     pub keep: Option<u64>,
-    /// Its branches. Here 0 allows none, and -1 lifts the limit.
+    /// Maximum number of branches. Here 0 allows none, and -1 means unlimited.
     pub branches: Option<i64>,
 }
 
@@ -51,7 +51,7 @@ impl TenantLimits<'_> {
     }
 }
 
-/// A tenant's login. The server cannot tell the token again, and `Debug` does not show it.
+/// A tenant's credentials. The token cannot be retrieved again, and `Debug` omits it.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Credentials {
@@ -59,11 +59,11 @@ pub struct Credentials {
     pub name: String,
     /// The user's password.
     pub token: String,
-    /// Both with this client's hosts, and without its options.
+    /// A URL with these credentials and this client's hosts, without its options.
     pub url: String,
     /// The name by which an operator selects the tenant's database.
     pub database: String,
-    /// A setting of the server that leaves tenants unprotected.
+    /// A warning about a server setting that leaves tenants unprotected.
     pub warning: Option<String>,
 }
 
@@ -76,7 +76,8 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// A tenant's limits and data. The fields from `buffer_bytes` on are those of the node that answered.
+/// A tenant's quotas and usage. `buffer_bytes` and the following fields cover only the node that
+/// answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tenant {
@@ -100,27 +101,27 @@ pub struct Tenant {
     pub keep: u64,
     /// See [`TenantLimits::branches`].
     pub branches_max: i64,
-    /// The keys of its databases 0 to 15.
+    /// Number of keys in its databases 0 to 15.
     pub keys: u64,
-    /// The size of its data.
+    /// Data size, in bytes.
     pub data_bytes: u64,
-    /// The memory of its connections.
+    /// Memory used by its connections, in bytes.
     pub buffer_bytes: u64,
-    /// Its open connections.
+    /// Number of open connections.
     pub connections: u64,
-    /// Its commands so far.
+    /// Number of commands processed.
     pub operations: u64,
-    /// Their processor time.
+    /// CPU time of those commands, in µs.
     pub cpu_us: u64,
-    /// The size of its requests.
+    /// Bytes of requests received.
     pub bytes_in: u64,
-    /// The size of its replies and messages.
+    /// Bytes of replies and messages sent.
     pub bytes_out: u64,
-    /// The commands and connections that its limits have refused.
+    /// Number of commands and connections rejected by its quotas.
     pub refusals: u64,
-    /// The time for which its rates have held it back.
+    /// Time throttled by its rate limits, in ms.
     pub throttled_ms: u64,
-    /// A limit that it has met in the last seconds: `memory`, `connections`, `rate` or `time`.
+    /// A limit reached in the last few seconds: `memory`, `connections`, `rate` or `time`.
     pub at_limit: Option<String>,
 }
 
@@ -164,7 +165,7 @@ fn command(subcommand: &str) -> Cmd {
 /// # Errors
 /// All methods: see [`Error`]. The codes are `TENANTEXISTS` for a name that is taken, and `NOSUCHTENANT` for one that is not.
 impl Client {
-    /// Makes a tenant.
+    /// Creates a tenant.
     pub async fn tenant_create(
         &self,
         name: &str,
@@ -178,12 +179,13 @@ impl Client {
         self.call(limits.add_to(command("SET").arg(name))).await
     }
 
-    /// A tenant's limits, and its account at one node. A tenant may ask for its own.
+    /// Returns a tenant's quotas and its usage on one node. A tenant may query itself.
     pub async fn tenant_info(&self, name: &str) -> Result<Tenant, Error> {
         self.call(command("INFO").arg(name)).await
     }
 
-    /// The next cursor, and the page of names at `cursor` (0 begins and ends). A page may be empty.
+    /// Returns the next cursor and a page of tenant names, which may be empty. Iteration starts and
+    /// ends with cursor 0.
     pub async fn tenant_list(&self, cursor: u64) -> Result<(u64, Vec<String>), Error> {
         let cmd = command("LIST").uint(cursor).args(["COUNT", "1000"]);
         let (next, List(names)): (Vec<u8>, List<String>) = self.call(cmd).await?;
@@ -195,17 +197,18 @@ impl Client {
         self.call(command("SUSPEND").arg(name)).await
     }
 
-    /// Lets a suspended tenant in again.
+    /// Resumes a suspended tenant.
     pub async fn tenant_resume(&self, name: &str) -> Result<(), Error> {
         self.call(command("RESUME").arg(name)).await
     }
 
-    /// Gives a tenant a new token. With `keep_old` the last one stays valid until the next renewal.
+    /// Rotates a tenant's token. With `keep_old`, the previous token stays valid until the next
+    /// rotation.
     pub async fn tenant_renew(&self, name: &str, keep_old: bool) -> Result<Credentials, Error> {
         self.credentials(command("RENEW").arg(name).flag("KEEP", keep_old)).await
     }
 
-    /// Deletes a tenant with all that it has. Returns whether there was one.
+    /// Deletes a tenant and all its data. Returns whether it existed.
     pub async fn tenant_delete(&self, name: &str) -> Result<bool, Error> {
         Ok(self.call::<u64>(command("DELETE").arg(name)).await? > 0)
     }

@@ -1,7 +1,7 @@
-//! Commands executed as one: [`Pipeline::execute_atomically`], and what it may depend on.
+//! Transactions: [`Pipeline::execute_atomically`] and WATCH.
 //!
-//! MULTI, EXEC and DISCARD have no methods of their own: between them everything that the
-//! connection's other users send would be queued too.
+//! MULTI, EXEC and DISCARD have no methods, because commands from other users of the shared
+//! connection would be queued too.
 
 use cairn_protocol::resp::Value;
 
@@ -13,10 +13,9 @@ use crate::replies::FromReplies;
 use crate::reply::{read, unexpected};
 
 impl Client {
-    /// Makes the connection's next transaction depend on these keys: it does nothing if one of them
-    /// changes before it. For a client that nobody shares, for the next transaction is the
-    /// connection's, whoever sends it. A client with failover refuses it. [`Client::watching`] has
-    /// neither limit.
+    /// WATCH: aborts the connection's next transaction if any of these keys changes. Use it only on
+    /// an unshared client, since it applies to the next transaction from any caller. A client with
+    /// failover rejects it. [`Client::watching`] has neither restriction.
     ///
     /// # Errors
     /// See [`Error`].
@@ -27,7 +26,7 @@ impl Client {
         self.call(Cmd::new("WATCH").args(keys)).await
     }
 
-    /// Takes back every [`Client::watch`].
+    /// UNWATCH: cancels every [`Client::watch`].
     ///
     /// # Errors
     /// See [`Error`].
@@ -37,13 +36,13 @@ impl Client {
 }
 
 impl Pipeline<'_> {
-    /// Sends the requests as one transaction: nothing of others is executed in between, and a crash
-    /// leaves all of it or nothing. One result each, in order: a request that fails does not keep
-    /// the others from being executed. None when a watched key had changed: nothing was done.
+    /// Sends the requests as one transaction, which is isolated from other clients and atomic
+    /// across crashes. Returns one result per request, in order; a failing request does not stop
+    /// the others. Returns `None`, with nothing executed, if a watched key changed.
     ///
     /// # Errors
-    /// When a request is no command, nothing is executed and this tells why; when the connection
-    /// fails, so does the whole.
+    /// An invalid command aborts the transaction, and its error is returned. A connection failure
+    /// fails the whole call.
     pub async fn execute_atomically(self) -> Result<Option<Vec<Result<Value, Error>>>, Error> {
         let replies = executed(self.send(true).await?)?;
         Ok(replies.map(|replies| replies.into_iter().map(read).collect()))
@@ -61,14 +60,15 @@ impl Pipeline<'_> {
     }
 }
 
-/// From the replies between MULTI and EXEC to those of the commands. `None`: a watched key has changed.
+/// Extracts the commands' results from the replies to MULTI ... EXEC. Returns `None` if a watched
+/// key changed.
 pub(crate) fn executed(mut replies: Vec<Value>) -> Result<Option<Vec<Value>>, Error> {
     let outcome = replies.pop().unwrap_or(Value::Null);
     match outcome {
         Value::Array(replies) => Ok(Some(replies)),
         Value::Null => Ok(None),
         outcome => {
-            // A request's own error says more than that nothing was done.
+            // The command's own error is more informative than EXECABORT.
             let refused = replies.into_iter().find(|reply| matches!(reply, Value::Error(_)));
             match refused.unwrap_or(outcome) {
                 Value::Error(text) => Err(Error::Server(text)),

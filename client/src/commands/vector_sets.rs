@@ -1,4 +1,4 @@
-//! Commands on vector sets, whose elements are found by the likeness of their vectors.
+//! Vector set commands, for similarity search.
 
 use cairn_protocol::resp::Value;
 
@@ -7,7 +7,7 @@ use crate::cmd::Cmd;
 use crate::error::Error;
 use crate::reply::{List, Pairs};
 
-/// The precision with which a set keeps each number.
+/// The storage precision of vector components.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Quantization {
     /// NOQUANT
@@ -24,13 +24,13 @@ pub enum Quantization {
 pub struct VAddOptions<'a> {
     /// The precision of the set.
     pub quantization: Quantization,
-    /// The set keeps only so many dimensions.
+    /// Reduce vectors to this many dimensions (REDUCE).
     pub reduce: Option<u64>,
-    /// A JSON object for filters. Without it an element keeps the one that it has.
+    /// JSON attributes for filters. `None` keeps the element's current attributes.
     pub attributes: Option<&'a str>,
 }
 
-/// The subject of a search.
+/// The query of a similarity search.
 #[derive(Clone, Copy, Debug)]
 pub enum Like<'a> {
     /// An element of the set.
@@ -42,11 +42,11 @@ pub enum Like<'a> {
 /// Options of VSIM.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VSimOptions<'a> {
-    /// How many elements are wanted; ten without it.
+    /// Maximum number of results; 10 by default.
     pub count: Option<u64>,
     /// A condition on the attributes, such as `.year > 1980`.
     pub filter: Option<&'a str>,
-    /// EF: a greater effort misses fewer of the nearest.
+    /// EF: a higher search effort improves recall.
     pub effort: Option<u64>,
     /// TRUTH: all elements are compared.
     pub is_exact: bool,
@@ -118,7 +118,7 @@ impl Client {
         self.call(Cmd::new("VCARD").arg(key)).await
     }
 
-    /// VDIM: the dimensions that the set keeps.
+    /// VDIM: returns the number of stored dimensions.
     pub async fn vdim(&self, key: impl AsRef<[u8]>) -> Result<u64, Error> {
         self.call(Cmd::new("VDIM").arg(key)).await
     }
@@ -142,7 +142,7 @@ impl Client {
         self.call(Cmd::new("VSETATTR").arg(key).arg(element).arg(attributes)).await
     }
 
-    /// VEMB: the element's vector, as exactly as it is kept.
+    /// VEMB: returns the element's vector, at its stored precision.
     pub async fn vemb(
         &self,
         key: impl AsRef<[u8]>,
@@ -152,7 +152,7 @@ impl Client {
         Ok(numbers.map(|list| list.0.into_iter().map(|number| number as f32).collect()))
     }
 
-    /// VINFO: the facts about the set, by name.
+    /// VINFO: returns the set's metadata as name-value pairs.
     pub async fn vinfo(
         &self,
         key: impl AsRef<[u8]>,
@@ -160,7 +160,8 @@ impl Client {
         Ok(self.call::<Option<Pairs<_, _>>>(Cmd::new("VINFO").arg(key)).await?.map(|pairs| pairs.0))
     }
 
-    /// VRANDMEMBER: so many different elements. With a negative count they may repeat.
+    /// VRANDMEMBER: returns up to `count` distinct random elements. A negative count allows
+    /// duplicates.
     pub async fn vrandmember(
         &self,
         key: impl AsRef<[u8]>,
@@ -169,7 +170,8 @@ impl Client {
         self.call::<List<_>>(Cmd::new("VRANDMEMBER").arg(key).int(count)).await.map(|list| list.0)
     }
 
-    /// VRANGE: a page of elements in the order of their names, from the first one or from behind a name.
+    /// VRANGE: returns a page of elements in lexicographic order, from the start or after the name
+    /// `behind`.
     pub async fn vrange(
         &self,
         key: impl AsRef<[u8]>,

@@ -14,25 +14,25 @@ pub type Scored = (Vec<u8>, f64);
 /// Which members ZADD touches. The default: all that are given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ZAddOptions {
-    /// Whether it must be a member already.
+    /// The membership condition (NX or XX).
     pub condition: ZAddIf,
-    /// What a member's new score must be.
+    /// The score condition (GT or LT).
     pub compare: ZAddCompare,
 }
 
-/// Whether what is given to ZADD must be a member already.
+/// The membership condition of ZADD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ZAddIf {
-    /// It may be.
+    /// Add or update.
     #[default]
     Always,
-    /// It must be.
+    /// Only update existing members (XX).
     Member,
-    /// It must not be.
+    /// Only add new members (NX).
     Missing,
 }
 
-/// What the new score of a member must be; what is no member yet is added all the same.
+/// The condition on a member's new score. New members are added regardless.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ZAddCompare {
     /// Anything.
@@ -59,12 +59,12 @@ impl ZAddOptions {
     }
 }
 
-/// An end of a range of scores; infinities leave it open.
+/// A bound of a score range. Use an infinity for no bound.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ScoreEnd {
-    /// The score is inside.
+    /// Includes the score.
     Inclusive(f64),
-    /// The score is outside.
+    /// Excludes the score.
     Exclusive(f64),
 }
 
@@ -77,16 +77,16 @@ impl ScoreEnd {
     }
 }
 
-/// An end of a range of members.
+/// A bound of a lexicographic range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexEnd<'a> {
     /// Before every member.
     Lowest,
-    /// Behind every member.
+    /// After every member.
     Highest,
-    /// The member is inside.
+    /// Includes the member.
     Inclusive(&'a [u8]),
-    /// The member is outside.
+    /// Excludes the member.
     Exclusive(&'a [u8]),
 }
 
@@ -101,7 +101,7 @@ impl LexEnd<'_> {
     }
 }
 
-/// Which members of a set.
+/// A range of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ZRange<'a> {
     /// By rank, both included, negative ones from the end.
@@ -112,12 +112,12 @@ pub enum ZRange<'a> {
     Lex(LexEnd<'a>, LexEnd<'a>),
 }
 
-/// Options of ZRANGE. The default: from the lowest, all of them.
+/// Options of ZRANGE. The default is ascending order without a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ZRangeOptions {
-    /// From the highest.
+    /// Descending order (REV).
     pub reverse: bool,
-    /// How many to leave out and how many to take at most; not for ranges by rank.
+    /// Offset and maximum count (LIMIT); not for ranges by rank.
     pub limit: Option<(u64, u64)>,
 }
 
@@ -149,7 +149,7 @@ impl ZRange<'_> {
     }
 }
 
-/// Which end of a set.
+/// An end of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ZEnd {
     /// The lowest scores.
@@ -167,26 +167,26 @@ impl ZEnd {
     }
 }
 
-/// What becomes of the scores of a member of several sets.
+/// How a member's scores from several sets are combined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Aggregate {
-    /// They are added.
+    /// The sum.
     #[default]
     Sum,
-    /// The lowest stays.
+    /// The minimum.
     Min,
-    /// The highest stays.
+    /// The maximum.
     Max,
-    /// How many of the sets have the member, each counting as much as its weight. Redis has it since 8.8.
+    /// The weighted count of the sets that contain the member. Needs Redis 8.8.
     Count,
 }
 
 /// Options of ZUNION and ZINTER. The default adds scores as they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Combine<'a> {
-    /// A factor for the scores of each set, or none at all.
+    /// A score multiplier per set, or empty.
     pub weights: &'a [f64],
-    /// What becomes of the scores of a member of several sets.
+    /// How a member's scores from several sets are combined.
     pub aggregate: Aggregate,
 }
 
@@ -228,7 +228,7 @@ impl Client {
         self.call(with_members(cmd, members)).await
     }
 
-    /// ZADD with INCR and options: the score afterwards, or `None` when the options forbade it.
+    /// ZADD with INCR: returns the new score, or `None` if a condition failed.
     pub async fn zadd_incr(
         &self,
         key: impl AsRef<[u8]>,
@@ -240,7 +240,7 @@ impl Client {
         self.call(cmd.arg(number(by)).arg(member)).await
     }
 
-    /// ZINCRBY: the score afterwards.
+    /// ZINCRBY: returns the new score.
     pub async fn zincr_by(
         &self,
         key: impl AsRef<[u8]>,
@@ -250,7 +250,7 @@ impl Client {
         self.call(Cmd::new("ZINCRBY").arg(key).arg(number(by)).arg(member)).await
     }
 
-    /// ZREM: how many were members.
+    /// ZREM: returns the number of members removed.
     pub async fn zrem(
         &self,
         key: impl AsRef<[u8]>,
@@ -269,7 +269,7 @@ impl Client {
         self.call(Cmd::new(name).arg(key).args(range.ends())).await
     }
 
-    /// ZSCORE: the score, or `None` when it is no member.
+    /// ZSCORE: returns the score, or `None` if the member is missing.
     pub async fn zscore(
         &self,
         key: impl AsRef<[u8]>,
@@ -278,7 +278,7 @@ impl Client {
         self.call(Cmd::new("ZSCORE").arg(key).arg(member)).await
     }
 
-    /// ZMSCORE: the score of each, or `None` where it is no member.
+    /// ZMSCORE: returns each member's score (`None` if missing).
     pub async fn zmscore(
         &self,
         key: impl AsRef<[u8]>,
@@ -302,7 +302,7 @@ impl Client {
         self.call(Cmd::new("ZCOUNT").arg(key).arg(min.text()).arg(max.text())).await
     }
 
-    /// ZLEXCOUNT: how many members lie in the range.
+    /// ZLEXCOUNT: returns the number of members in the range.
     pub async fn zlex_count(
         &self,
         key: impl AsRef<[u8]>,
@@ -312,7 +312,7 @@ impl Client {
         self.call(Cmd::new("ZLEXCOUNT").arg(key).arg(min.text()).arg(max.text())).await
     }
 
-    /// ZRANK: how many members stand below it, or `None` when it is no member.
+    /// ZRANK: returns the zero-based ascending rank, or `None` if the member is missing.
     pub async fn zrank(
         &self,
         key: impl AsRef<[u8]>,
@@ -321,7 +321,7 @@ impl Client {
         self.call(Cmd::new("ZRANK").arg(key).arg(member)).await
     }
 
-    /// ZREVRANK: how many members stand above it, or `None` when it is no member.
+    /// ZREVRANK: returns the zero-based descending rank, or `None` if the member is missing.
     pub async fn zrev_rank(
         &self,
         key: impl AsRef<[u8]>,
@@ -370,7 +370,7 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZRANGESTORE: makes `to` a sorted set of the range; how many members it has.
+    /// ZRANGESTORE: stores the range in `to` and returns its size.
     pub async fn zrange_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -381,20 +381,20 @@ impl Client {
         self.call(range.add_to(Cmd::new("ZRANGESTORE").arg(to).arg(from), options)).await
     }
 
-    /// ZPOPMIN: takes out up to `count` members with the lowest scores.
+    /// ZPOPMIN: pops up to `count` members with the lowest scores.
     pub async fn zpop_min(&self, key: impl AsRef<[u8]>, count: u64) -> Result<Vec<Scored>, Error> {
         let cmd = Cmd::new("ZPOPMIN").arg(key).uint(count);
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZPOPMAX: takes out up to `count` members with the highest scores.
+    /// ZPOPMAX: pops up to `count` members with the highest scores.
     pub async fn zpop_max(&self, key: impl AsRef<[u8]>, count: u64) -> Result<Vec<Scored>, Error> {
         let cmd = Cmd::new("ZPOPMAX").arg(key).uint(count);
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZMPOP: takes out up to `count` members of the first key that exists; the key and the members,
-    /// or `None` when none exists.
+    /// ZMPOP: pops up to `count` members from the first non-empty set. Returns the key and the
+    /// members, or `None` if all are empty.
     pub async fn zmpop(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -435,7 +435,7 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZUNIONSTORE: makes `to` the union; how many members it has.
+    /// ZUNIONSTORE: stores the union in `to` and returns its size.
     pub async fn zunion_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -445,7 +445,7 @@ impl Client {
         self.call(options.add_to(with_keys(Cmd::new("ZUNIONSTORE").arg(to), keys))).await
     }
 
-    /// ZINTERSTORE: makes `to` the intersection; how many members it has.
+    /// ZINTERSTORE: stores the intersection in `to` and returns its size.
     pub async fn zinter_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -455,7 +455,7 @@ impl Client {
         self.call(options.add_to(with_keys(Cmd::new("ZINTERSTORE").arg(to), keys))).await
     }
 
-    /// ZDIFFSTORE: makes `to` the difference; how many members it has.
+    /// ZDIFFSTORE: stores the difference in `to` and returns its size.
     pub async fn zdiff_store(
         &self,
         to: impl AsRef<[u8]>,
@@ -478,13 +478,13 @@ impl Client {
         .await
     }
 
-    /// ZRANDMEMBER: some member, or `None` when the key does not exist.
+    /// ZRANDMEMBER: returns a random member, or `None` if the key is missing.
     pub async fn zrand_member(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         self.call(Cmd::new("ZRANDMEMBER").arg(key)).await
     }
 
-    /// ZRANDMEMBER with a count: so many different members, or when it is negative so many that
-    /// may be the same.
+    /// ZRANDMEMBER: returns up to `count` distinct random members. A negative count allows
+    /// duplicates.
     pub async fn zrand_members(
         &self,
         key: impl AsRef<[u8]>,
@@ -494,8 +494,8 @@ impl Client {
         self.call::<Pairs<_, _>>(cmd).await.map(|pairs| pairs.0)
     }
 
-    /// ZSCAN: some members, and the cursor to go on with; 0 starts, and 0 answered means the end. A
-    /// member that is there all the time comes at least once.
+    /// ZSCAN: returns the next cursor and a page of members. Iteration starts and ends with
+    /// cursor 0. A member that exists throughout is returned at least once.
     pub async fn zscan(
         &self,
         key: impl AsRef<[u8]>,
@@ -507,7 +507,7 @@ impl Client {
         Ok((super::cursor(&next)?, members))
     }
 
-    /// ZSCAN with NOSCORES: as [`Client::zscan`], names alone. Valkey has it.
+    /// ZSCAN with NOSCORES: like [`Client::zscan`], but returns only names. As in Valkey.
     pub async fn zscan_names(
         &self,
         key: impl AsRef<[u8]>,
@@ -520,7 +520,7 @@ impl Client {
     }
 }
 
-/// A score as the server reads it.
+/// Formats a score as an argument.
 fn number(score: f64) -> Vec<u8> {
     let mut text = Vec::new();
     push_f64(&mut text, score);

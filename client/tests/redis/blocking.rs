@@ -1,4 +1,4 @@
-//! Commands that wait on the server.
+//! Blocking commands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -86,13 +86,12 @@ async fn a_wait_that_is_given_up_ends_on_the_server_too() -> Result<(), Error> {
     client.rpush("queue", ["a"]).await?;
     assert_eq!(client.llen("queue").await?, 1);
     assert!(client.blpop(["queue"], None).await?.is_some());
-    // The one that was given up is free again: there was no need for a third.
+    // The cancelled request's connection was reused, so no third one was opened.
     comes_to_say(&client, "total_connections_received:2").await;
     Ok(())
 }
 
-/// Waits are given up at every moment: before they are sent, on the server, and while an element is on
-/// its way.
+/// Cancels pops at every stage: before sending, while blocked, and with an element in transit.
 #[needs(redis)]
 #[tokio::test]
 async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
@@ -115,7 +114,7 @@ async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
     while !pushing.is_finished() {
         let patience = Duration::from_micros(given_up * 37 % 900);
         tokio::select! {
-            // First, so that it also wins when the element is already here.
+            // Poll the timer first, so that it wins even when the element has arrived.
             biased;
             () = tokio::time::sleep(patience) => given_up += 1,
             popped = client.blpop(["queue"], None) => taken.extend(popped?),
@@ -123,7 +122,7 @@ async fn nothing_is_lost_by_giving_up() -> Result<(), Error> {
     }
     pushing.await.unwrap()?;
     assert!(given_up > 10, "only {given_up} waits were given up");
-    // Some may still be on their way back.
+    // Some elements may not have been put back yet.
     while taken.len() < ELEMENTS {
         let rest = client.blpop(["queue"], Some(Duration::from_secs(10))).await?;
         taken.push(rest.unwrap_or_else(|| panic!("{} of {ELEMENTS} were found", taken.len())));

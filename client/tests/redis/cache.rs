@@ -1,4 +1,4 @@
-//! The cache in the client.
+//! Client-side caching.
 
 use std::time::Duration;
 

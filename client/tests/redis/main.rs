@@ -1,4 +1,5 @@
-//! The client against redis-server: the typed methods here, what waits or listens in modules.
+//! Client tests against redis-server. Typed methods are here; blocking, pub/sub and other features
+//! are in the modules.
 
 mod blocking;
 mod cache;
@@ -26,7 +27,7 @@ use cairn_client::commands::{Expiry, MemberScanOptions};
 use cairn_client::{Client, Cmd, Error, Options};
 use cairn_needs::needs;
 
-/// A redis-server of one test's own.
+/// A redis-server process owned by one test.
 struct Redis {
     process: Child,
     address: String,
@@ -34,14 +35,15 @@ struct Redis {
 
 impl Redis {
     fn start() -> Self {
-        // A listener could live on in a program that another test is starting, and keep the port.
+        // Bind without listening: a process spawned by another test could inherit a listener and
+        // hold the port.
         let probe = tokio::net::TcpSocket::new_v4().unwrap();
         probe.set_reuseaddr(true).unwrap();
         probe.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let port = probe.local_addr().unwrap().port().to_string();
         let args = ["--port", &port, "--save", "", "--appendonly", "no", "--requirepass", "secret"];
         let mut command = Command::new("redis-server");
-        // A replica leaves files where it runs.
+        // A replica writes files to its working directory.
         command.current_dir(env!("CARGO_TARGET_TMPDIR"));
         let process = command.args(args).stdout(Stdio::null()).spawn();
         let process = process.expect("redis-server is installed");
@@ -70,7 +72,7 @@ impl Drop for Redis {
     }
 }
 
-/// Waits until the server says something, as a field of INFO with its value.
+/// Polls INFO until it contains the given `name:value` line.
 async fn comes_to_say(client: &Client, field: &str) {
     for _ in 0..1000 {
         let info = client.info(Some("everything")).await.unwrap();
@@ -191,7 +193,7 @@ async fn keys(client: &Client) -> Result<(), Error> {
     assert!(matches!(client.ttl("a").await?, Ttl::Left(_)));
     client.restore("a", &payload, None, true).await?;
     assert_eq!(client.key_type("c").await?, "none");
-    // Without keys nobody is connected to.
+    // With no existing keys, MIGRATE does not connect.
     let brief = Duration::from_millis(100);
     assert!(!client.migrate(("127.0.0.1", 0), ["none"], 0, brief, false).await?);
     assert_eq!(client.object_encoding("a").await?.as_deref(), Some("embstr"));

@@ -38,7 +38,7 @@ async fn scripts_are_sent_once_and_again_where_they_are_not_known() -> Result<()
 
     drop(first);
     let on_the_second = loop {
-        // What is sent before the loss shows fails with the connection.
+        // Requests sent before the disconnect is detected fail.
         match run().await {
             Err(Error::ConnectionLost(_) | Error::NotSent) => {}
             outcome => break outcome?,

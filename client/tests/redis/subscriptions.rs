@@ -1,4 +1,4 @@
-//! What is published.
+//! Pub/sub.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::Redis;
 
-/// The next event, which must come.
+/// Returns the next event, or panics on timeout.
 async fn next(subscription: &mut Subscription) -> Event {
     let next = timeout(Duration::from_secs(30), subscription.next()).await;
     next.expect("an event comes").expect("the stream goes on").expect("no error")
@@ -20,7 +20,7 @@ fn message(channel: &str, payload: &str) -> Event {
     Event::Message(Message { channel, pattern: None, payload })
 }
 
-/// Closes all connections that listen.
+/// Kills all subscriber connections.
 async fn cut(client: &Client) -> Result<(), Error> {
     let cut: u64 = client.call(Cmd::new("CLIENT KILL TYPE pubsub")).await?;
     assert_eq!(cut, 1);
@@ -111,7 +111,7 @@ async fn a_refusal_ends_the_stream() -> Result<(), Error> {
     Ok(())
 }
 
-/// What nobody reads waits at the server up to its limit, and not here.
+/// Unread messages are buffered by the server, up to its limit, and not by the client.
 #[needs(redis)]
 #[tokio::test]
 async fn a_slow_reader_gets_a_gap() -> Result<(), Error> {
@@ -131,7 +131,7 @@ async fn a_slow_reader_gets_a_gap() -> Result<(), Error> {
         received += 1;
     }
     assert!((1..=published).contains(&received), "{received} of {published}");
-    // What was published since it listens again comes; the last word does in any case.
+    // Messages published since resubscribing are delivered, which includes this one.
     client.call::<Value>(Cmd::new("PUBLISH news last")).await?;
     while next(&mut news).await != message("news", "last") {}
     Ok(())

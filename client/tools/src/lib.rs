@@ -1,6 +1,8 @@
-//! `cairn mcp`, `db`, `model` and `tenant`. They are clients like any other, and know nothing of a node's inside.
+//! `cairn mcp`, `db`, `model` and `tenant`. They are ordinary clients, independent of server
+//! internals.
 //!
-//! `base` has what all of them need. `history` has the snapshots and differences that `db` and `mcp` both show.
+//! `base` has shared utilities. `history` has the snapshot and diff logic that `db` and `mcp`
+//! share.
 #![forbid(unsafe_code)]
 
 mod base;
@@ -15,24 +17,24 @@ pub use base::program::set_program_name;
 pub use cairn_client::Options;
 pub use mcp::TOKEN_VARIABLE;
 
-/// A command with its own arguments. The caller adds those that say how a node is reached.
+/// A subcommand and its arguments. The caller adds the connection options.
 #[derive(Debug, clap::Subcommand)]
 pub enum Tool {
-    /// Give an agent memories, files and branches, by the Model Context Protocol
+    /// Serve memories, files and branches to an agent over the Model Context Protocol
     Mcp(mcp::Args),
     /// List, compare, branch, merge and roll back databases
     Db(db::Args),
     /// Publish versions of a model, and switch between them
     Model(model::Args),
-    /// Make and manage tenants, each of which sees a server of its own
+    /// Create and manage tenants, each with an isolated view of the server
     Tenant(tenant::Args),
 }
 
 impl Tool {
-    /// Runs the command to its end.
+    /// Runs the command to completion.
     ///
     /// # Errors
-    /// The reason, for a terminal.
+    /// A message that is safe to print to a terminal.
     pub fn run(self, options: Options) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| format!("cannot start: {error}"))?;

@@ -30,7 +30,7 @@ struct Connection {
     /// Host name or address of a node
     #[arg(long, global = true, default_value = "127.0.0.1")]
     host: String,
-    /// Its port
+    /// Port of the node
     #[arg(long, global = true, env = "CAIRN_PORT", default_value_t = DEFAULT_PORT, value_parser = port)]
     port: u16,
     #[arg(long, short, global = true, conflicts_with = "host", help = cairn_tools::URL_HELP)]

@@ -1,4 +1,4 @@
-//! A web server that counts the visits of each session, and of all: `sessions [URL [ADDRESS]]`.
+//! A web server that counts visits per session and in total: `sessions [URL [ADDRESS]]`.
 
 use std::error::Error;
 

@@ -5,7 +5,7 @@ pub use serde_json::{Value as Json, json};
 
 use super::hex;
 
-/// A string, or `{"hex": ...}` for bytes that are no UTF-8.
+/// Returns a string, or `{"hex": ...}` for invalid UTF-8.
 pub fn of_bytes(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex(bytes)}), Json::from)
 }

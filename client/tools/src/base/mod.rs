@@ -1,4 +1,4 @@
-//! The parts that all commands use.
+//! Utilities shared by all commands.
 
 pub mod address;
 pub mod json;
@@ -11,10 +11,10 @@ use ring::rand::{SystemRandom, generate};
 #[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A failure is only ever shown, to a person or to an agent.
+/// Errors are untyped, since they are only displayed, to a user or an agent.
 pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Checks an argument that names a database. The node would only answer that it is no integer.
+/// Validates a database argument. The server's error would only say that it is not an integer.
 pub fn database(text: &str) -> Result<String, String> {
     if text.parse::<u64>().is_ok() || DatabaseName::parse(text.as_bytes()).is_some() {
         return Ok(text.to_owned());
@@ -29,7 +29,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Sixteen hexadecimal digits. A counter would give the same id in two branches.
+/// Returns 16 random hex digits. A counter would produce the same id in two branches.
 pub fn random_id() -> Outcome<String> {
     let bytes = generate::<[u8; 8]>(&SystemRandom::new());
     Ok(hex(&bytes.map_err(|_| "the system gives no random numbers")?.expose()))
@@ -51,7 +51,7 @@ pub async fn interrupted() -> Outcome {
     }
 }
 
-/// Shows `take` the keys of strings that begin with `prefix`. A key may come twice.
+/// Calls `take` with each string key that starts with `prefix`, possibly more than once.
 pub async fn scan_strings(
     client: &Client,
     prefix: &str,

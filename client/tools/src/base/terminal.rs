@@ -1,4 +1,4 @@
-//! Output for people. No stored text can move a terminal's cursor, or pass for another line.
+//! Human-readable output. Stored text is escaped, so it cannot move the cursor or forge a line.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use super::json::Json;
 /// A longer cell does not widen its column.
 const COLUMN_CHARS_MAX: usize = 60;
 
-/// The result of a command, in both of its forms.
+/// A command's result, as JSON and as text lines.
 pub struct Report {
     pub json: Json,
     pub lines: Vec<String>,
@@ -35,14 +35,14 @@ impl Report {
             false => self.lines.iter().try_for_each(|line| writeln!(out, "{}", escaped(line))),
         };
         match written.and_then(|()| out.flush()) {
-            // A reader such as `head` has seen what it wanted.
+            // A reader such as `head` closed the pipe early.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             outcome => Ok(outcome?),
         }
     }
 }
 
-/// Writes to standard error. A closed one must not cost the caller the command's result.
+/// Writes to stderr. Ignores errors, so that a closed stderr does not lose the command's result.
 pub fn warn(text: &str) {
     let _ = writeln!(io::stderr(), "warning: {}", escaped(text));
 }

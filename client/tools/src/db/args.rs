@@ -24,15 +24,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Order {
-    /// List the named databases, those from 16 on, and all branches
+    /// List named databases, databases numbered 16 or higher, and all branches
     List {
-        /// Only the names that begin so
+        /// Only list names with this prefix
         prefix: Option<String>,
-        /// The most databases to show
+        /// Maximum number of databases to show
         #[arg(long, default_value_t = 1000)]
         limit: usize,
     },
-    /// Show a database's size, last use and rules
+    /// Show a database's size, last use and settings
     Info {
         #[arg(value_parser = database)]
         database: String,
@@ -42,33 +42,33 @@ pub enum Order {
         #[arg(value_parser = database)]
         database: String,
     },
-    /// Show what a branch has changed, or a database since its newest snapshot
+    /// Show a branch's changes, or a database's changes since its newest snapshot
     Diff(DiffArgs),
-    /// Keep a database as it is now
+    /// Take a snapshot of a database
     Snapshot {
         #[arg(value_parser = database)]
         database: String,
         name: String,
-        /// Take the place of a snapshot that has the name
+        /// Replace an existing snapshot of the same name
         #[arg(long)]
         replace: bool,
     },
-    /// Go back to a snapshot. The state before is kept as another, if there is room
+    /// Roll back to a snapshot. The previous state is saved as another snapshot if limits allow
     Rollback {
         #[arg(value_parser = database)]
         database: String,
         snapshot: String,
     },
-    /// Make a branch
+    /// Create a branch
     Branch {
         #[arg(value_parser = database)]
         database: String,
         name: String,
-        /// Begin with this snapshot
+        /// Branch from this snapshot
         #[arg(long, value_name = "SNAPSHOT")]
         from: Option<String>,
     },
-    /// Bring a branch's changes into its origin. With conflicts nothing changes, and the exit code is 1
+    /// Merge a branch into its origin. On conflicts nothing changes, and the exit code is 1
     Merge(MergeArgs),
     /// Delete a snapshot
     Drop {
@@ -80,7 +80,7 @@ pub enum Order {
     Forget {
         #[arg(value_parser = database)]
         database: String,
-        /// Needed for anything but a branch
+        /// Confirm the deletion; required except for a branch
         #[arg(long)]
         yes: bool,
     },
@@ -90,20 +90,20 @@ pub enum Order {
 pub struct DiffArgs {
     #[arg(value_parser = database)]
     pub database: String,
-    /// The snapshot that has the old state
+    /// Snapshot to compare from
     pub from: Option<String>,
-    /// The snapshot that has the new state, if not the database itself
+    /// Snapshot to compare to, instead of the current state
     pub to: Option<String>,
-    /// Take the old state from another database or branch
+    /// Compare against another database or branch
     #[arg(long, value_name = "DATABASE", value_parser = database, conflicts_with = "from")]
     pub against: Option<String>,
-    /// Show no values
+    /// Show only key names
     #[arg(long)]
     pub name_only: bool,
-    /// The most keys to show
+    /// Maximum number of keys to show
     #[arg(long, default_value_t = 1000)]
     pub limit: usize,
-    /// Cut each value to so many bytes
+    /// Truncate each value to this many bytes
     #[arg(long, default_value_t = 1000, value_name = "BYTES")]
     pub value_bytes: u32,
 }
@@ -118,13 +118,13 @@ pub struct MergeArgs {
     /// The branch wins each conflict
     #[arg(long)]
     pub theirs: bool,
-    /// Two changes with the same result are no conflict; wrong for counters
+    /// Do not treat identical changes as conflicts; unsuitable for counters
     #[arg(long)]
     pub allow_equal: bool,
     /// Only show what would happen
     #[arg(long)]
     pub dry_run: bool,
-    /// Delete the branch with the merge
+    /// Delete the branch after merging
     #[arg(long)]
     pub forget: bool,
 }

@@ -66,7 +66,7 @@ pub async fn run(args: Args, options: Options) -> Outcome {
     report.print(args.json)
 }
 
-/// A mistyped name is an empty database, and no error.
+/// A mistyped name selects an empty database instead of failing, so point that out.
 fn note_if_empty(about: &Json) -> &'static str {
     if about["keys"] == 0 { "; the database had no keys" } else { "" }
 }

@@ -8,15 +8,15 @@ use super::lines::{self, TEXT_BYTES_MAX};
 use crate::base::Outcome;
 use crate::base::json::{Json, json, of_bytes};
 
-/// The fields, members or elements that are shown of one key.
+/// Maximum number of fields, members or elements shown per key.
 const PARTS_MAX: u64 = 100;
-/// Two long values are shown from so far before their first difference.
+/// Context shown before the first difference between two large values.
 const CONTEXT_BYTES: usize = 20;
 
 /// A key, and whether it was `added`, `changed` or `removed`.
 pub type ChangedKey = (Vec<u8>, &'static str);
 
-/// Two states.
+/// The two database states to compare.
 pub struct Diff {
     pub new: Client,
     /// The number of the old state; None for the base of a branch.
@@ -38,7 +38,7 @@ impl Diff {
         Ok(Diff { new: client.clone(), old })
     }
 
-    /// Up to `limit` keys behind the first `offset`, in the server's order, and whether more follow.
+    /// Returns up to `limit` changed keys from `offset`, in server order, and whether more follow.
     pub async fn keys(
         &self,
         mut offset: usize,
@@ -66,14 +66,15 @@ impl Diff {
         }
     }
 
-    /// The values of one key, each cut to `bytes_max`. A user who may not read it gets `denied`.
+    /// Returns a key's changed values, each truncated to `bytes_max`, or `denied` without read
+    /// permission.
     pub async fn values(&self, key: &[u8], bytes_max: usize) -> Result<Json, Error> {
         let cmd = Cmd::new("CAIRN.DB CHANGES").arg(key);
         let cmd = match self.old {
             Some(old) => cmd.arg("DB").uint(old),
             None => cmd.arg("BASE"),
         };
-        // One more character tells that a value was cut.
+        // Fetch one extra character to detect truncation.
         let fetched_bytes = bytes_max.max(TEXT_BYTES_MAX) + 4;
         let cmd = cmd.args(["LIMIT", "0"]).uint(PARTS_MAX).arg("MAXLEN").uint(fetched_bytes as u64);
         let found: KeyChanges = match self.new.call(cmd).await {
@@ -113,7 +114,7 @@ fn part_json(change: &Change, bytes_max: usize) -> Json {
     part
 }
 
-/// About `len` bytes that begin at `from`. No character of UTF-8 is divided.
+/// Returns about `len` bytes starting at `from`, aligned to UTF-8 character boundaries.
 pub fn excerpt(bytes: &[u8], from: usize, len: usize) -> &[u8] {
     let boundary = |at: usize| {
         let at = at.min(bytes.len());

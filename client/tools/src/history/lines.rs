@@ -1,8 +1,8 @@
-//! Texts that are compared and merged line by line.
+//! Line-based diff and three-way merge.
 
-/// The longest text that is compared so.
+/// Maximum size of a text for a line-based diff or merge.
 pub const TEXT_BYTES_MAX: usize = 256 << 10;
-/// The time of a comparison may grow with the square of the lines.
+/// Diffing may take time quadratic in the number of lines.
 const LINES_MAX: usize = 5000;
 
 fn is_short(text: &str) -> bool {
@@ -18,17 +18,17 @@ pub fn patch(old: &[u8], new: &[u8]) -> Option<String> {
     })
 }
 
-/// A text with the changes of both sides, unless they touch each other.
+/// Three-way merge. Returns `None` if the changes conflict.
 pub fn merge(base: Option<&str>, ours: &str, theirs: &str) -> Option<String> {
     if ours == theirs {
         return Some(ours.to_owned());
     }
-    // A last line must not count as changed because another one follows it now.
+    // Normalize the final newline, so that appending does not count as changing the last line.
     let lacks_end = |text: &str| !text.is_empty() && !text.ends_with('\n');
     let ended = |text: &str| format!("{text}{}", if lacks_end(text) { "\n" } else { "" });
     let [old, own, new] = [base?, ours, theirs].map(ended);
     let mut merged = match new.strip_prefix(&old) {
-        // Agents append to their notes. Such lines follow the other side's, as in a list.
+        // Agents append to their notes. If both sides appended, concatenate the additions.
         Some(added) if own.starts_with(&old) && own != new => own + added,
         _ if [&old, &own, &new].iter().all(|it| is_short(it)) => {
             diffy::merge(&old, &own, &new).ok()?

@@ -11,7 +11,7 @@ use cairn_protocol::Cause;
 use crate::base::Outcome;
 use crate::base::json::{Json, items, json, of_reply};
 
-/// The snapshots by which rollbacks can be undone. A single one would be lost to a second try.
+/// Names of the undo snapshots of rollbacks. With only one, a second rollback would overwrite it.
 const UNDOS: [&str; 3] = ["before-rollback", "before-rollback-2", "before-rollback-3"];
 
 pub async fn info(client: &Client) -> Result<Json, Error> {
@@ -42,9 +42,9 @@ pub fn snapshot(name: &str, replace: bool) -> Cmd {
     Cmd::new("CAIRN.DB SNAPSHOT").arg(name).flag("REPLACE", replace)
 }
 
-/// Goes back to a snapshot. Returns the snapshot that has the state before, if there was room for one.
+/// Rolls back to a snapshot. Returns the name of the undo snapshot, if one could be taken.
 pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static str>> {
-    // A wrong name must not cost the last undo.
+    // Check the name first, so that a typo does not overwrite an undo snapshot.
     client.open_snapshot(name).await?;
     if let Some((undo, replace)) = next_undo(client, name).await? {
         let both = client.pipeline().cmd(snapshot(undo, replace));
@@ -54,7 +54,7 @@ pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static st
                 replies.pop().transpose()?;
                 return Ok(replies.iter().all(Result::is_ok).then_some(undo));
             }
-            // A rollback may be the way out of a full database.
+            // Roll back without an undo snapshot: that may be how the user frees space.
             Err(Error::Server(why)) if lacks_room(&why) => {}
             Err(error) => return Err(error.into()),
         }
@@ -63,7 +63,7 @@ pub async fn rollback(client: &Client, name: &str) -> Outcome<Option<&'static st
     Ok(None)
 }
 
-/// Whether a transaction was refused for lack of room.
+/// Whether a transaction was rejected for lack of space.
 fn lacks_room(why: &str) -> bool {
     let cause = why.trim_start_matches("EXECABORT Transaction discarded because of: ");
     Cause::of(cause).is_some_and(Cause::lacks_room)
@@ -71,7 +71,7 @@ fn lacks_room(why: &str) -> bool {
 
 /// The name for the state before a rollback to `target`, and whether it replaces the oldest such snapshot.
 async fn next_undo(client: &Client, target: &str) -> Outcome<Option<(&'static str, bool)>> {
-    // Under the rule KEEP a further snapshot would drop one of the user's.
+    // At the KEEP limit, another snapshot would evict one of the user's.
     let keep = info(client).await?["keep"].as_u64().filter(|keep| *keep > 0).unwrap_or(u64::MAX);
     let snapshots = client.db_snapshots().await?;
     let count = snapshots.len() as u64;

@@ -1,4 +1,4 @@
-//! A diff that speaks of memories and files.
+//! The `compare` tool: a diff in terms of memories and files.
 
 use cairn_client::Client;
 
@@ -27,7 +27,8 @@ pub async fn compare(db: &Client, snapshot: Option<&str>, offset: u32) -> Outcom
     let mut page = Page::default();
     for (key, change) in keys {
         let (kind, name) = kind_and_name(&key);
-        // A rollback would change other programs' keys too, so they are named. Their values are not the agent's.
+        // List other programs' keys, since a rollback would change them too, but hide their values
+        // from the agent.
         let values =
             if kind == "key" { Json::Null } else { diff.values(&key, VALUE_BYTES_MAX).await? };
         let text =

@@ -1,4 +1,5 @@
-//! Files: a string for each, with only its text. A time or a list of paths would conflict in merges.
+//! Files, each stored as a string with only its text. A timestamp or path index would cause merge
+//! conflicts.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +12,10 @@ use crate::base::{Outcome, hex, scan_strings};
 use crate::history::lines::TEXT_BYTES_MAX;
 
 pub const KEY_PREFIX: &str = "mcp:file:";
-/// A write in a branch sets and deletes this key. A merge watches it, and so learns of writes to any path.
+/// A marker key that each write in a branch sets and deletes. A merge watches it to detect writes
+/// to any path.
 pub const WRITTEN_KEY: &str = "mcp:written";
-/// Each lost attempt is another writer's success.
+/// Retry limit of optimistic writes. Each failed attempt means that another writer succeeded.
 pub const ATTEMPTS_MAX: usize = 1000;
 const PATH_BYTES_MAX: usize = 512;
 const PATHS_A_PAGE: usize = 200;
@@ -98,7 +100,7 @@ impl Files<'_> {
     pub async fn delete(&self, path: &str) -> Outcome<u64> {
         let key = key_of(path)?;
         match self.store(Cmd::new("DEL").arg(&key)).await {
-            // A full database refuses the mark, and must still get rid of files.
+            // A full database rejects the marker write, but deleting must still work.
             Err(error) if error.code() == Some("OOM") => Ok(self.db.del([key]).await?),
             deleted => Ok(deleted?),
         }
@@ -109,7 +111,7 @@ impl Files<'_> {
         Ok(text.map_err(|_| "the file is no text in UTF-8: it can only be deleted")?)
     }
 
-    /// `edit` runs again if another write came first.
+    /// Updates a file with compare-and-set, running `edit` again after a concurrent write.
     async fn change(
         &self,
         path: &str,

@@ -37,7 +37,7 @@ type Answer = Response<BoxBody<Bytes, Infallible>>;
 
 struct Endpoint {
     service: StreamableHttpService<Server, NeverSessionManager>,
-    /// Digests are compared, so that the time tells nothing of the token.
+    /// Digests are compared, so that timing leaks nothing about the token.
     token: Option<Digest>,
 }
 
@@ -74,7 +74,7 @@ impl Endpoint {
             .with_max_request_body_bytes(BODY_BYTES_MAX)
             .enforce_origin_validation();
         if token.is_some() {
-            // A page that rebinds its name has no token, and a proxy may pass on any name.
+            // The token already defeats DNS rebinding, and a proxy may forward any Host header.
             config = config.disable_allowed_hosts();
         } else if address.ip().is_loopback() {
             config.allowed_hosts.push(address.ip().to_string());

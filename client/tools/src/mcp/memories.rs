@@ -1,4 +1,5 @@
-//! Memories: a hash for each, under a random id. None ever changes, so none can conflict in a merge.
+//! Memories, each stored as a hash under a random id. They are immutable, so they never conflict in
+//! a merge.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +82,8 @@ async fn index_info(db: &Client) -> Result<Option<Json>, Error> {
     }
 }
 
-/// A rollback or a deadline may take the index away at any time.
+/// Creates the index if it is missing: a rollback or the database's expiry may remove it at any
+/// time.
 pub async fn ensure_index(db: &Client) -> Result<(), Error> {
     if index_info(db).await?.is_some() {
         return Ok(());
@@ -94,19 +96,19 @@ pub async fn ensure_index(db: &Client) -> Result<(), Error> {
     }
 }
 
-/// A text as words between blanks, so that a query has no operators.
+/// Tokenizes a text into space-separated words, which also strips query operators.
 fn words(text: &str) -> String {
     let (mut words, mut previous) = (String::new(), ' ');
-    // Thai and Lao have no blanks, and too few letters for one to tell anything.
+    // Thai and Lao have no spaces, and single letters are not selective, so index bigrams.
     let goes_by_pairs = |letter: char| ('\u{e00}'..='\u{eff}').contains(&letter);
     for letter in text.chars() {
         let category = get_general_category(letter).abbreviation();
         match letter {
-            // An index drops emoji, so their numbers are the words. Marks of their style are none.
+            // The index drops emoji, so use their code points as tokens. Skip variation selectors.
             _ if category == "So" => words += &format!(" _{} ", u32::from(letter)),
             '\u{fe00}'..='\u{fe0f}' => {}
             _ if !category.starts_with(['L', 'M', 'N']) => words.push(' '),
-            // Chinese and Japanese have no blanks, and Korean has none before its particles.
+            // Chinese and Japanese have no spaces, and Korean has none before its particles.
             '\u{3040}'..='\u{9fff}' | '\u{ac00}'..='\u{d7a3}' => words.extend([' ', letter, ' ']),
             _ if !goes_by_pairs(letter) => words.push(letter),
             _ if goes_by_pairs(previous) => words.extend([previous, letter, ' ']),

@@ -1,4 +1,5 @@
-//! Merges a branch. The node takes a string as one value, so files that both sides have changed are merged here.
+//! Merges a branch. The server treats strings as opaque, so files changed on both sides are merged
+//! here, line by line.
 
 use cairn_client::commands::merges::{Conflict, MergeOptions, Merged};
 use cairn_client::{Client, Cmd, Error, FromValue, Value, Watch};
@@ -12,14 +13,14 @@ use crate::base::program::with_program_name;
 use crate::history::diff::Diff;
 use crate::history::lines;
 
-/// The most changes of a branch that are watched.
+/// Maximum number of changed keys to watch.
 const KEYS_MAX: usize = 100_000;
 const CONFLICTS_NAMED_MAX: usize = 10;
 const TOO_LARGE: &str = "the branch has too many changes or conflicts, so nothing was merged: \
                          a person can merge it with `cairn db merge`";
 
 pub async fn merge(main: &Client, branch: &Client, prefer: Option<Side>) -> Outcome<Json> {
-    // The name may pass to another branch meanwhile.
+    // Resolve the name once, since it may be reused for another branch meanwhile.
     let branch = branch.db_info().await?.db;
     match main.db_merge(branch, MergeOptions { forget: true, ..MergeOptions::default() }).await {
         Err(error) if error.code() == Some("CONFLICT") => {}
@@ -33,7 +34,7 @@ pub async fn merge(main: &Client, branch: &Client, prefer: Option<Side>) -> Outc
     Err("others keep changing these files, so nothing was merged: try again".into())
 }
 
-/// None if another write came first.
+/// Returns `None` if a concurrent write aborted the merge.
 async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Outcome<Option<Json>> {
     let watch = match watch_changes(main, branch).await {
         Err(Error::ConnectionLost(_) | Error::NotSent) => return Ok(None),
@@ -66,7 +67,8 @@ async fn merge_by_lines(main: &Client, branch: u64, prefer: Option<Side>) -> Out
     Ok(merged.map(|merged| summary(&merged, uncounted, conflicts.len())))
 }
 
-/// Watches every key that could come into conflict, since the merge will name a winner. None if they are too many.
+/// Watches every key that could conflict, since the merge will force a winner. Returns `None` if
+/// there are too many.
 async fn watch_changes(main: &Client, branch: u64) -> Result<Option<Watch>, Error> {
     let diff = Diff { new: main.database(branch), old: None };
     let watch = diff.new.watching([WRITTEN_KEY]).await?;
@@ -105,7 +107,8 @@ fn refusal(conflicts: &[&Conflict]) -> String {
     )
 }
 
-/// `uncounted` files were changed behind the node's merge.
+/// `uncounted` is the number of files changed after the server's merge, and so missing from its
+/// count.
 fn summary(merged: &Merged, uncounted: u64, conflicts: usize) -> Json {
     json!({
         "added": merged.added, "changed": merged.changed + uncounted, "removed": merged.removed,

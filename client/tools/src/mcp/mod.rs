@@ -1,4 +1,5 @@
-//! `cairn mcp`: one database as an agent's memories and files. The process keeps no state, so any number may share it.
+//! `cairn mcp`: exposes a database as an agent's memories and files. Stateless, so any number of
+//! processes may share the database.
 
 mod compare;
 mod files;
@@ -35,7 +36,8 @@ pub struct Args {
     /// Serve streamable HTTP instead of stdio, at 127.0.0.1:9379 or at this address
     #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:9379")]
     http: Option<SocketAddr>,
-    /// File with the bearer token that HTTP clients must show; needed beyond loopback. Or set CAIRN_MCP_TOKEN
+    /// File with the bearer token that HTTP clients must send; required unless listening on
+    /// loopback. Or set CAIRN_MCP_TOKEN
     #[arg(long, value_name = "FILE", requires = "http")]
     token_file: Option<PathBuf>,
 }

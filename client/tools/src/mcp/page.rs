@@ -1,4 +1,4 @@
-//! The bound on a tool's result, which fills a model's context.
+//! Pagination that bounds a tool's result, which consumes the model's context.
 
 use crate::base::json::{Json, json};
 

@@ -1,4 +1,4 @@
-//! From a call of a tool to the code that answers it.
+//! Dispatches tool calls to their handlers.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::base::Outcome;
 use crate::base::json::{Json, json, of_time};
 use crate::history;
 
-/// Further calls wait. That bounds the connections to the node, and the rivals for one file.
+/// Further calls wait, which bounds the connections to the node and the contention on a file.
 const CALLS_AT_ONCE: usize = 8;
 /// An error may quote an argument of any length.
 const ERROR_BYTES_MAX: usize = 8 << 10;
@@ -36,7 +36,7 @@ impl Server {
         Server { main, tools: tools::all().into(), turns: Arc::new(Semaphore::new(CALLS_AT_ONCE)) }
     }
 
-    /// No name leads out of the database's family.
+    /// Returns a handle for a branch. Validation confines the name to this database's branches.
     fn branch(&self, name: &str) -> Outcome<Client> {
         if !is_of_branch(name.as_bytes()) {
             return Err(format!(
@@ -73,12 +73,13 @@ impl Server {
                 db.call::<u64>(history::snapshot(&name, false)).await?;
                 Ok(json!({"snapshot": name}))
             }
-            // Models pass `main` as `branch` for the main state. That must not lead elsewhere.
+            // Models pass `main` as `branch` to mean the main state, so the name is reserved.
             Call::Branch { name, .. } if name == "main" => {
                 Err("`main` would be taken for the main state: choose another name".into())
             }
             Call::Branch { name, snapshot } => {
-                // An index that came with a merge would lack the memories for a moment.
+                // Create the index first: one added by a merge would briefly lack the existing
+                // memories.
                 memories::ensure_index(db).await?;
                 db.db_branch_named(&name, snapshot.as_deref().map(str::as_bytes), None).await?;
                 Ok(json!({"branch": name}))
@@ -123,7 +124,7 @@ fn history_entry(entry: &Json) -> Option<Json> {
     Some(json!({kind: name, "made": of_time(&entry["made_ms"])}))
 }
 
-/// The node's own advice names commands that an agent does not have.
+/// Adapts an error for agents: the server's hints name commands that they cannot run.
 fn advice(error: &Error) -> Option<&'static str> {
     Some(match error.code()? {
         "NOSUCHDB" => {
