@@ -1,4 +1,4 @@
-//! What do reading a request and writing its reply cost? Both stand on the way of every command.
+//! Benchmarks request decoding and reply encoding, which are on every command's hot path.
 
 use std::hint::black_box;
 

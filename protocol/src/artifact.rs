@@ -1,12 +1,12 @@
-//! The description of an artifact: a file that is written once. Keys, operations, messages and backups name the file
-//! by it, and its bytes travel beside them.
+//! The descriptor of an artifact (a write-once file). Keys, operations, messages and backups refer
+//! to the file by its descriptor; the contents are transferred separately.
 
 use std::fmt;
 
-/// The longest key of an artifact, in bytes.
+/// Maximum length of an artifact's key, in bytes.
 pub const KEY_MAX: usize = 1024;
 
-/// The name of an artifact on all nodes, drawn at random.
+/// An artifact's random, cluster-wide id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ArtifactId(pub [u8; 16]);
 
@@ -18,7 +18,7 @@ impl ArtifactId {
         (id.to_string() == text).then_some(id)
     }
 
-    /// The name of the stage that stands for the artifact until a key does.
+    /// Returns the id of the staging record that references the artifact until a key does.
     #[must_use]
     pub fn stage(&self) -> &[u8] {
         &self.0[..8]
@@ -31,22 +31,22 @@ impl fmt::Display for ArtifactId {
     }
 }
 
-/// All that is needed to find an artifact and to verify it.
+/// An artifact's descriptor: enough to locate and verify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Artifact {
-    /// Its name.
+    /// The artifact's id.
     pub id: ArtifactId,
-    /// Its length.
+    /// Size in bytes.
     pub len_bytes: u64,
-    /// The checksum of its bytes, as zlib computes it.
+    /// CRC-32 of the contents, as computed by zlib.
     pub crc32: u32,
 }
 
 impl Artifact {
-    /// The length of a description: id, length and checksum, little-endian.
+    /// Size of an encoded descriptor: id, length and checksum, little-endian.
     pub const BYTES: usize = 28;
 
-    /// The description's bytes.
+    /// Encodes the descriptor.
     #[must_use]
     pub fn encode(&self) -> [u8; Artifact::BYTES] {
         let mut bytes = [0; Artifact::BYTES];
@@ -56,7 +56,7 @@ impl Artifact {
         bytes
     }
 
-    /// The description with which `bytes` begin; None if they are too few.
+    /// Decodes the descriptor at the start of `bytes`. Returns `None` if they are too short.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Artifact> {
         let (id, rest) = bytes.split_first_chunk()?;

@@ -1,20 +1,21 @@
-//! Why a shard has refused, where the node that asked acts on the reason.
+//! Classifies the shard errors that the requesting node acts on.
 //!
-//! Shards answer each other with the replies that clients get, and released builds read these too. So each cause has
-//! fixed words in a reply. Only this file knows them: it makes such errors, and tells them apart.
+//! Shards send each other the same replies that clients get, and released builds parse them too, so
+//! each cause has fixed text in its reply. Only this module knows that text: it builds and
+//! recognises these errors.
 
 use std::fmt::Display;
 
 use crate::error::{WireError, code_of};
 
-/// A reason that steers a node.
+/// An error cause that affects a node's control flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// An index or an alias has this name.
     NameTaken,
-    /// An index is dropped with its keys, and some of these are left.
+    /// An index is being dropped with its keys, and some keys remain.
     KeysLeft,
-    /// The description of an artifact was dropped before its key named it.
+    /// An artifact's staged descriptor was dropped before a key referenced it.
     ArtifactLost,
     /// There is no index or alias of this name.
     NoIndex,
@@ -22,17 +23,17 @@ pub enum Cause {
     NoSnapshot,
     /// A rollback would lose later snapshots.
     LaterSnapshots,
-    /// The shard's memory limit has no room. Eviction may make some.
+    /// The shard is at its memory limit. Eviction may free space.
     ShardFull,
-    /// Another limit, the pool or the medium has no room.
+    /// Another quota, the pool or the storage device is full.
     NoRoom,
     /// Another shard has the keys.
     Elsewhere,
-    /// A script holds the shard.
+    /// A script is blocking the shard.
     Busy,
     /// The same request may succeed soon.
     TryAgain,
-    /// The shard can keep no receipt of the command now.
+    /// The shard cannot currently store a dedup record for the command.
     NoReceipt,
     /// The key holds another type.
     WrongType,
@@ -40,7 +41,7 @@ pub enum Cause {
     Superseded,
 }
 
-/// The code of each, and the end of its text where others share the code. The first row that fits counts.
+/// Each cause's error code, and a suffix if the code is shared. The first matching row wins.
 const WORDS: [(Cause, &str, &str); 14] = [
     (Cause::NameTaken, "ERR", " already exists"),
     (Cause::KeysLeft, "ERR", ": send the same command again until it answers OK"),
@@ -59,27 +60,27 @@ const WORDS: [(Cause, &str, &str); 14] = [
 ];
 
 impl Cause {
-    /// The error of this cause. The message is for people, and may change.
+    /// Builds an error with this cause. `message` is for humans and may change.
     #[must_use]
     pub fn error(self, message: impl Display) -> WireError {
         let (_, code, end) = WORDS[self as usize];
         WireError::Custom(format!("{code} {message}{end}"))
     }
 
-    /// Whether room is lacking, under whichever limit.
+    /// Whether the cause is a lack of space, under any limit.
     #[must_use]
     pub fn lacks_room(self) -> bool {
         matches!(self, Cause::ShardFull | Cause::NoRoom)
     }
 
-    /// That of an error's text.
+    /// Returns the cause of an error text.
     #[must_use]
     pub fn of(text: &str) -> Option<Cause> {
         let row = WORDS.iter().find(|(_, code, end)| *code == code_of(text) && text.ends_with(end));
         row.map(|(cause, ..)| *cause)
     }
 
-    /// That of an encoded reply.
+    /// Returns the cause of a RESP-encoded reply.
     #[must_use]
     pub fn of_reply(reply: &[u8]) -> Option<Cause> {
         Cause::of(String::from_utf8_lossy(reply.strip_prefix(b"-")?).trim_end())

@@ -1,6 +1,8 @@
-//! A node computes the CRC-32 of a long entry once. Its messages, its log and its pool derive theirs from that.
+//! Checksum reuse. A node computes the CRC-32 of a large entry once, and derives the checksums for
+//! messages, the log and the pool from it.
 //!
-//! A CRC is linear. Its values before and behind a chunk tell what that chunk makes of any other value.
+//! A CRC is linear, so its states before and after a chunk determine the chunk's effect on any
+//! other state.
 
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
@@ -11,18 +13,18 @@ use crc32fast::Hasher;
 use crate::command::CommandId;
 use crate::op::{ENTRY_HEADER_BYTES, OpRef, runs};
 
-/// The pool cuts a long value into chunks of this length, each with a checksum.
+/// The pool splits a large value into chunks of this size, each with a checksum.
 pub const CHUNK_BYTES: usize = (16 << 10) - 16;
-/// Fewer bytes are summed again sooner than two checksums are combined.
+/// Below this size, recomputing a checksum is faster than combining two.
 pub(crate) const LONG_BYTES: usize = 32 << 10;
 
-/// The checksum of some bytes, and of each whole chunk of the values among them.
+/// The checksum of a buffer, and of each full chunk of the values in it.
 ///
-/// Chunks are known by their addresses, so this is valid only while those bytes are borrowed.
+/// Chunks are identified by address, so this is valid only while the buffer is borrowed.
 #[derive(Debug, Default)]
 pub struct Checksums {
     crc: u32,
-    /// In the order of their addresses.
+    /// Sorted by address.
     chunks: Vec<Chunk>,
 }
 
@@ -42,7 +44,7 @@ impl Checksums {
         all
     }
 
-    /// Bytes that are no entry get their checksum too, and have no chunks.
+    /// A buffer that is not a valid entry still gets a checksum, but no chunks.
     fn of_entry(entry: &[u8]) -> Checksums {
         let (mut all, mut rest) = (Checksums::default(), entry);
         for op in long_operations(entry.get(ENTRY_HEADER_BYTES..).unwrap_or_default()) {
@@ -77,7 +79,7 @@ impl Checksums {
         self.crc
     }
 
-    /// The result of [`update`] without a look at the bytes; None if they are none of its chunks.
+    /// Computes [`update`] without reading the bytes. Returns `None` if they are not a known chunk.
     #[must_use]
     pub fn update(&self, crc: u32, bytes: &[u8]) -> Option<u32> {
         /// The effect of each bit of a checksum, one chunk later.
@@ -97,7 +99,7 @@ fn long_operations(body: &[u8]) -> impl Iterator<Item = OpRef<'_>> {
     runs(body, 1).filter(|op| op.len() > CHUNK_BYTES).flat_map(OpRef::decode)
 }
 
-/// The checksum of what `crc` stands for, followed by `bytes`.
+/// Extends the running checksum `crc` with `bytes`.
 #[must_use]
 #[inline]
 pub fn update(crc: u32, bytes: &[u8]) -> u32 {
@@ -112,7 +114,7 @@ fn combine(first: u32, second: u32, second_bytes: usize) -> u32 {
     hasher.finalize()
 }
 
-/// An entry's bytes, with their [`Checksums`] if they are long.
+/// An entry's bytes, with precomputed [`Checksums`] if the entry is large.
 #[derive(Clone, Debug, Default)]
 pub struct Summed {
     bytes: Bytes,
@@ -120,14 +122,14 @@ pub struct Summed {
 }
 
 impl Summed {
-    /// Sums the bytes if they are long.
+    /// Wraps an entry, precomputing its checksums if it is large.
     pub fn new(entry: impl Into<Bytes>) -> Summed {
         let bytes: Bytes = entry.into();
         let checksums = (bytes.len() >= LONG_BYTES).then(|| Arc::new(Checksums::of_entry(&bytes)));
         Summed { bytes, checksums }
     }
 
-    /// For bytes of which only one checksum will be needed.
+    /// Wraps bytes without precomputing, for when only one checksum will be needed.
     pub fn on_demand(bytes: impl Into<Bytes>) -> Summed {
         Summed { bytes: bytes.into(), checksums: None }
     }
@@ -144,7 +146,7 @@ impl Summed {
         self.checksums.as_deref().map(Checksums::crc)
     }
 
-    /// The checksums, if there are chunks among them.
+    /// Returns the checksums, if they include any chunks.
     #[must_use]
     #[inline]
     pub fn chunks(&self) -> Option<&Arc<Checksums>> {

@@ -1,12 +1,13 @@
-//! The numbers of databases.
+//! Database numbering.
 //!
-//! Clients choose numbers below 2^31. Each of these databases has a *family*: itself, its snapshots, its branches,
-//! and what a user who is at home in it sees as the databases 1 to 15. A relative has the number of the family in its
-//! lower 32 bits, and its own number in the family above them. So every node knows from a number alone which shard
-//! has the database, and who may use it.
+//! Clients choose numbers below 2^31. Each such database has a *family*: itself, its snapshots, its
+//! branches and, for a user whose home it is, that user's databases 1 to 15. A database number has
+//! the family in its low 32 bits and the member index above them. The number alone therefore
+//! determines which shard owns a database and who may use it.
 //!
-//! The families above 2^31 are *allocated*: each hash slot gives its own to the [names](crate::database_name) that lie
-//! in it, one after the other. A tenant's family has a mark in its number, so every operation says whose it is.
+//! Families above 2^31 are *allocated*: each hash slot assigns its own sequentially to the
+//! [names](crate::database_name) that hash to it. A tenant's family number has a marker bit, so
+//! every operation identifies its tenant.
 
 use std::ops::Range;
 
@@ -14,56 +15,59 @@ use crate::error::WireError;
 use crate::number::parse_i64;
 use crate::slot::{SLOTS, SlotId};
 
-/// The databases that Redis has. Every build knows them.
+/// Number of standard Redis databases, which every build supports.
 pub const CLASSIC: u64 = 16;
 /// Clients choose numbers below this one.
 pub const FAMILIES: u64 = 1 << 31;
-/// Numbers in a family stay below this one, so that JavaScript and Lua can hold the whole number.
+/// Exclusive bound on member indexes, so that JavaScript and Lua can represent database numbers
+/// exactly.
 pub const MEMBERS: u64 = 1 << 21;
 /// The hidden database of staged arguments and system records. No client can name it.
 pub const STAGE: u64 = FAMILIES;
-/// The engine version that knows databases beyond the classic ones.
+/// The engine version that introduced databases beyond the standard 16.
 pub const ENGINE_VERSION: u16 = 3;
-/// The one that knows names and allocated families.
+/// The engine version that introduced names and allocated families.
 pub const NAMES_VERSION: u16 = 4;
-/// The serial numbers of a slot's allocated families. [`STAGE`] has the one before them, and placeholders the next.
+/// Serial numbers of a slot's allocated families. [`STAGE`] uses the number below this range, and
+/// placeholders the one above.
 pub const SERIALS: Range<u32> = 1..TENANT_MARK - 1;
-/// A tenant's serial number has this bit besides.
+/// The bit set in a tenant's serial number.
 pub const TENANT_MARK: u32 = (FAMILIES / SLOTS as u64 / 2) as u32;
 
-/// An odd number near the golden section of the slots: numbers that follow each other lie far apart.
+/// Fibonacci hashing multiplier (odd, near the slot count over the golden ratio): consecutive
+/// numbers map to distant slots.
 const SCATTER: u64 = 10_125;
-/// Its inverse, which leads from a slot to the lower bits of its families.
+/// Its modular inverse, which maps a slot to the low bits of its families.
 const GATHER: u64 = 13_125;
 const _: () = assert!(SCATTER * GATHER % SLOTS as u64 == 1);
 
-/// The database that a client has chosen, of which `db` is a relative.
+/// Returns the family of `db`, which is the number of its base database.
 #[must_use]
 #[inline]
 pub const fn family(db: u64) -> u64 {
     db & u32::MAX as u64
 }
 
-/// Which member of its family `db` is. The chosen database is member 0.
+/// Returns the index of `db` within its family. The base database is member 0.
 #[must_use]
 #[inline]
 pub const fn member(db: u64) -> u64 {
     db >> 32
 }
 
-/// That member of the family of `db`.
+/// Returns the database number of `member` in the family of `db`.
 #[must_use]
 pub const fn relative(db: u64, member: u64) -> u64 {
     member << 32 | family(db)
 }
 
-/// Whether a client can name a database by that number.
+/// Whether `db` is within the ranges that clients can address.
 #[must_use]
 pub const fn exists(db: u64) -> bool {
     (family(db) < FAMILIES || is_allocated(db)) && member(db) < MEMBERS
 }
 
-/// Whether the family of a database has its number from a slot, and not from a client.
+/// Whether the family's number was allocated by a slot instead of chosen by a client.
 #[must_use]
 #[inline]
 pub const fn is_allocated(db: u64) -> bool {
@@ -90,48 +94,49 @@ pub const fn serial(db: u64) -> u32 {
     (db % FAMILIES / SLOTS as u64) as u32
 }
 
-/// The hidden database that has the scripts and functions of those who use `db`. A tenant has its own.
+/// Returns the hidden database that stores the scripts and functions for `db`. Each tenant has its
+/// own.
 #[must_use]
 pub const fn of_scripts(db: u64) -> u64 {
     if tenant(db).is_some() { relative(db, MEMBERS - 2) } else { STAGE }
 }
 
-/// Whether a database is such a hidden one. No client can name it.
+/// Whether `db` is a hidden database, which clients cannot address.
 #[must_use]
 #[inline]
 pub const fn is_hidden(db: u64) -> bool {
     db == of_scripts(db)
 }
 
-/// The database that stands for a slot's names without a number. It is empty, and takes no writes.
+/// Returns the empty, read-only database that represents a slot's unallocated names.
 #[must_use]
 pub const fn placeholder(slot: SlotId) -> u64 {
     allocated(slot, SERIALS.end)
 }
 
-/// Whether a database is of the family of a placeholder.
+/// Whether `db` belongs to a placeholder's family.
 #[must_use]
 pub const fn is_placeholder(db: u64) -> bool {
     is_allocated(db) && serial(db) == SERIALS.end
 }
 
-/// Whether only builds of [`ENGINE_VERSION`] know it.
+/// Whether `db` requires [`ENGINE_VERSION`].
 #[must_use]
 #[inline]
 pub const fn is_newer(db: u64) -> bool {
     db >= CLASSIC && db != STAGE
 }
 
-/// The hash slot with which a family from 16 on moves from shard to shard.
+/// Returns the hash slot with which a family numbered 16 or higher migrates.
 #[must_use]
 pub fn slot(db: u64) -> SlotId {
     SlotId::new((family(db) * SCATTER % u64::from(SLOTS)) as u16).unwrap_or_default()
 }
 
-/// The database that an argument names. A node that was started with fewer `databases` than 16 has no others.
+/// Parses a database argument. If `databases` is below 16, only those databases exist.
 ///
 /// # Errors
-/// Redis's texts for what is no integer, and for what is no database.
+/// Redis's errors for a non-integer or an out-of-range index.
 pub fn parse(text: &[u8], databases: u64) -> Result<u64, WireError> {
     let index = parse_i64(text).ok_or(WireError::NotInteger)?;
     match u64::try_from(index).ok().filter(|db| exists(*db) && !is_hidden(*db)) {
@@ -143,7 +148,8 @@ pub fn parse(text: &[u8], databases: u64) -> Result<u64, WireError> {
     }
 }
 
-/// The database that a user with that home means by a number: 0 to 15 are members of the home's family.
+/// Maps a user-visible database number to the actual one: with a home, 0 to 15 are members of its
+/// family.
 #[must_use]
 pub fn seen_from(home: Option<u64>, db: u64) -> u64 {
     match home {
@@ -152,7 +158,7 @@ pub fn seen_from(home: Option<u64>, db: u64) -> u64 {
     }
 }
 
-/// The number by which a user with that home knows a database of the home's family.
+/// Maps an actual database number to the one that a user with this home sees.
 #[must_use]
 pub fn shown_at(home: Option<u64>, db: u64) -> u64 {
     match home {

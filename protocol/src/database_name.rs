@@ -4,20 +4,20 @@ use crate::database::{self, CLASSIC, MEMBERS};
 use crate::error::WireError;
 use crate::slot::slot_of;
 
-/// The longest name of a database, and of a branch.
+/// Maximum length of a database or branch name.
 pub const NAME_BYTES_MAX: usize = 128;
-/// The member that stands for a branch whose name was not found. No family gives this number.
+/// Sentinel member index for a branch name that was not found. Never allocated.
 pub const NO_BRANCH: u64 = MEMBERS - 1;
-/// The refusal of that member.
+/// The error for an unknown branch name.
 pub const NO_SUCH_BRANCH: WireError = WireError::Static(
     "NOSUCHDB the database has no branch of that name: CAIRN.DB BRANCH NAME makes one",
 );
-/// The refusal of an unknown name by a command that begins no database.
+/// The error for an unknown name in a command that does not create a database.
 pub const NO_SUCH_NAME: WireError = WireError::Static(
     "NOSUCHDB no database has that name here: write to it first; a branch is written database/branch, or /branch",
 );
 
-/// The refusal of any name while a node of the cluster has an older engine.
+/// The error for any name while some node of the cluster runs an older engine.
 pub const NOT_UPGRADED: WireError = WireError::Static(
     "ERR databases can have names once all nodes of the cluster run this version",
 );
@@ -25,15 +25,15 @@ pub const NOT_UPGRADED: WireError = WireError::Static(
 /// The part of a name before its slash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family<'a> {
-    /// Nothing: the family of the database in which the command is executed.
+    /// Empty: the family of the command's current database.
     Current,
-    /// A number, as the client's user knows it.
+    /// A user-visible database number.
     Number(u64),
     /// A name.
     Named(&'a [u8]),
 }
 
-/// An argument that names a database otherwise than by its number.
+/// A database argument other than a plain number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatabaseName<'a> {
     /// Its family.
@@ -43,7 +43,7 @@ pub struct DatabaseName<'a> {
 }
 
 impl<'a> DatabaseName<'a> {
-    /// None for a number, and for a text that is no name.
+    /// Parses a name. Returns `None` for a plain number or an invalid name.
     #[must_use]
     pub fn parse(text: &'a [u8]) -> Option<DatabaseName<'a>> {
         let mut parts = text.splitn(2, |byte| *byte == b'/');
@@ -57,10 +57,10 @@ impl<'a> DatabaseName<'a> {
         branch.is_none_or(is_of_branch).then_some(DatabaseName { family, branch })
     }
 
-    /// The family's number for a user with that home, in the database `current`.
+    /// Resolves the family number, given the user's home and the `current` database.
     ///
     /// # Errors
-    /// The name that has to be looked up for that.
+    /// The name that must be looked up first.
     pub fn family_number(&self, home: Option<u64>, current: u64) -> Result<u64, &'a [u8]> {
         match self.family {
             Family::Current => Ok(database::family(current)),
@@ -70,7 +70,8 @@ impl<'a> DatabaseName<'a> {
     }
 }
 
-/// Whether a branch may have that name. Its bytes need no quotes in a shell, a URL's path or a user's rules.
+/// Whether `name` is a valid branch name. Valid names need no quoting in a shell, a URL path or ACL
+/// rules.
 #[must_use]
 pub fn is_of_branch(name: &[u8]) -> bool {
     let is_allowed = |byte: &u8| {
@@ -80,7 +81,8 @@ pub fn is_of_branch(name: &[u8]) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(is_allowed)
 }
 
-/// Whether a database may. The letter tells a name from a number.
+/// Whether `name` is a valid database name. It must contain a letter, to distinguish it from a
+/// number.
 #[must_use]
 pub fn is_of_database(name: &[u8]) -> bool {
     is_of_branch(name) && name.iter().any(u8::is_ascii_alphabetic)
@@ -92,13 +94,13 @@ pub fn of_tenant(tenant: &[u8]) -> Vec<u8> {
     [b"@", tenant].concat()
 }
 
-/// The tenant that such a name stands for.
+/// Returns the tenant of a database name such as `@acme`.
 #[must_use]
 pub fn tenant_in(name: &[u8]) -> Option<&[u8]> {
     name.strip_prefix(b"@")
 }
 
-/// The database that stands for a name until that has a number.
+/// Returns the placeholder database for a name that has no number yet.
 #[must_use]
 pub fn placeholder(name: &[u8]) -> u64 {
     database::placeholder(slot_of(name))

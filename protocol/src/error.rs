@@ -13,7 +13,7 @@ use crate::slot::SlotId;
 pub enum WireError {
     /// The key holds another type.
     WrongType,
-    /// Arguments that do not fit together.
+    /// A syntax error in the arguments.
     Syntax,
     /// Not an `i64` in canonical decimal.
     NotInteger,
@@ -35,17 +35,17 @@ pub enum WireError {
     NoSuchKey,
     /// Source and destination are one key.
     SameObject,
-    /// A database index that is no integer.
+    /// A database index that is not an integer.
     InvalidDb,
     /// A database index beyond the last one.
     DbOutOfRange,
-    /// A cursor that is no integer.
+    /// A cursor that is not an integer.
     InvalidCursor,
     /// An expire time that is not positive or overflows, in the command of this name.
     InvalidExpire(&'static str),
     /// The number of arguments does not satisfy the arity of the command of this name.
     WrongArity(&'static str),
-    /// No such command; the name and the first arguments, cut as Redis cuts them.
+    /// An unknown command, with its name and first arguments truncated as in Redis.
     UnknownCommand {
         /// The name, at most 128 bytes.
         name: String,
@@ -67,11 +67,11 @@ pub enum WireError {
     WrongPass,
     /// The user may not do this; the rest of the text after the code.
     NoPerm(String),
-    /// HELLO asked for a protocol that is not spoken.
+    /// HELLO requested an unsupported protocol version.
     NoProto,
-    /// The keys of one request lie in different slots that no single shard holds.
+    /// The request's keys are in slots that no single shard owns.
     CrossSlot,
-    /// The slot is served elsewhere, for good.
+    /// The slot has moved permanently.
     Moved {
         /// The slot.
         slot: SlotId,
@@ -85,9 +85,10 @@ pub enum WireError {
         /// `host:port` of the node to ask.
         address: String,
     },
-    /// Part of the keys is on the move.
+    /// Some of the keys are being migrated.
     TryAgain,
-    /// A shard does not have the keys of a request: whoever sent it there asks another. No client sees it.
+    /// The shard does not own the request's keys, so the sender must reroute it. Never sent to
+    /// clients.
     Elsewhere,
     /// No leader for the slot; the rest of the text after the code.
     ClusterDown(&'static str),
@@ -97,9 +98,9 @@ pub enum WireError {
     Busy,
     /// This replica takes no writes.
     ReadOnly,
-    /// Some member of the cluster does not know the command of this name yet.
+    /// Some cluster member does not support the named command yet.
     NotUpgraded(&'static str),
-    /// What is stored failed its check; says where and what to do.
+    /// Stored data failed an integrity check. The text gives the location and the remedy.
     Corrupt(String),
     /// Any other error: code and text.
     Static(&'static str),
@@ -107,7 +108,7 @@ pub enum WireError {
     Custom(String),
 }
 
-/// What a client may do after an error.
+/// How a client may retry after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
     /// The same request will fail again: tell the caller.
@@ -133,7 +134,7 @@ const RETRY: [(&str, Retry); 9] = [
     ("NOREPLICAS", Retry::Later),
 ];
 
-/// What to do after an error of that code.
+/// Returns the retry policy for an error code.
 #[must_use]
 pub fn retry_of(code: &str) -> Retry {
     RETRY.iter().find(|(known, _)| *known == code).map_or(Retry::Never, |(_, retry)| *retry)
@@ -145,11 +146,11 @@ pub fn code_of(text: &str) -> &str {
     text.split(' ').next().unwrap_or(text)
 }
 
-/// How much of a hostile name an error repeats.
+/// Maximum length of untrusted input quoted in an error.
 const QUOTED_BYTES_MAX: usize = 128;
 
 impl WireError {
-    /// Whether it says that another shard has a command's keys.
+    /// Whether the error means that another shard owns the command's keys.
     #[must_use]
     pub fn is_elsewhere(&self) -> bool {
         matches!(self, WireError::Elsewhere)
@@ -212,7 +213,7 @@ impl WireError {
         }
     }
 
-    /// The text of the variants that carry nothing.
+    /// Returns the text of variants without a payload.
     fn fixed_text(&self) -> &'static str {
         match self {
             Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
@@ -261,7 +262,7 @@ impl WireError {
         }
     }
 
-    /// What a client may do about it.
+    /// Returns the error's retry policy.
     #[must_use]
     pub fn retry(&self) -> Retry {
         retry_of(&self.code())

@@ -10,9 +10,9 @@ use std::num::NonZeroU64;
 pub enum Step {
     /// Clients are blocked.
     Hold = 1,
-    /// The shard does its part.
+    /// The shard executes the action.
     Execute = 2,
-    /// Clients go on.
+    /// Clients are unblocked.
     Release = 3,
 }
 
@@ -45,13 +45,13 @@ impl Fence {
         self == Fence::new(self.id(), Step::Release)
     }
 
-    /// Its form in the log and in the pool.
+    /// Encodes the token for the log and the pool.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 8] {
         self.0.get().to_le_bytes()
     }
 
-    /// Reads that form. Zero is no token.
+    /// Decodes a token. Zero means none.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 8]) -> Option<Fence> {
         NonZeroU64::new(u64::from_le_bytes(bytes)).map(Fence)

@@ -1,26 +1,28 @@
-//! Bounds the time and the reply of work that may be thrown away: a read, or a write on trial.
+//! Limits the run time and reply size of discardable work: reads and speculative writes.
 //!
-//! Long loops [`burn`] fuel. When it is used up the caller's clock is asked, and late work is ended by unwinding to
-//! [`within`]. Nothing is ever ended outside of that call, so an entry of the log always runs to its end.
+//! Long loops [`burn`] fuel. When it runs out, the caller's clock is checked, and work past its
+//! deadline is aborted by unwinding to [`within`]. Nothing is aborted outside that call, so
+//! applying a log entry always runs to completion.
 //!
-//! Code in between may catch the unwinding as it catches a panic. [`within`] reports the work as cut off all the same.
+//! Intermediate code may catch the unwind like a panic. [`within`] still reports the work as
+//! aborted.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Copying or comparing so many bytes is one step.
+/// Bytes copied or compared per step of fuel.
 const BYTES_A_STEP: usize = 64;
 
-/// The limits of some work.
+/// The time and size limits of a unit of work.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
-    /// Steps between two looks at the clock. A step is some tens of nanoseconds.
+    /// Steps between clock checks. A step takes tens of nanoseconds.
     pub steps: isize,
     /// Reads the clock.
     pub now: fn() -> u64,
-    /// The time by that clock from which the work is late.
+    /// The deadline, on that clock.
     pub deadline: u64,
-    /// The length to which a buffer of replies may grow.
+    /// Maximum size of a reply buffer, in bytes.
     pub bytes: usize,
 }
 
@@ -30,12 +32,12 @@ impl Bound {
         Bound { steps: isize::MAX, now: || 0, deadline: u64::MAX, bytes: usize::MAX };
 }
 
-/// The limit at which work was cut off.
+/// The limit that aborted the work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CutOff {
-    /// Its deadline.
+    /// The deadline passed.
     Time,
-    /// The length of its reply.
+    /// The reply grew too large.
     Bytes,
 }
 
@@ -45,10 +47,10 @@ thread_local! {
     static CUT_OFF: Cell<Option<CutOff>> = const { Cell::new(None) };
 }
 
-/// Does `work` under `bound`, and under no outer one.
+/// Runs `work` under `bound`, which replaces any enclosing limits.
 ///
 /// # Errors
-/// It was cut off, perhaps in the middle of a change.
+/// The work was aborted, possibly in the middle of a mutation.
 pub fn within<T>(bound: Bound, work: impl FnOnce() -> T) -> Result<T, CutOff> {
     let outer = (STEPS_LEFT.replace(bound.steps), BOUND.replace(bound), CUT_OFF.take());
     let ended = catch_unwind(AssertUnwindSafe(work));
@@ -60,10 +62,10 @@ pub fn within<T>(bound: Bound, work: impl FnOnce() -> T) -> Result<T, CutOff> {
     }
 }
 
-/// Does a part of the work, for a caller that must not be unwound.
+/// Runs part of the work without unwinding through the caller.
 ///
 /// # Errors
-/// The work was cut off, in this part or before.
+/// The work was aborted, in this part or earlier.
 #[inline]
 pub fn catch<T>(part: impl FnOnce() -> T) -> Result<T, CutOff> {
     let ended = catch_unwind(AssertUnwindSafe(part));
@@ -76,13 +78,13 @@ pub fn has_deadline() -> bool {
     BOUND.get().deadline < u64::MAX
 }
 
-/// Whether it has any limit.
+/// Whether this thread's work has any limit.
 #[must_use]
 pub fn is_bounded() -> bool {
     has_deadline() || bytes_left() < usize::MAX
 }
 
-/// Counts steps of the work, which may end here.
+/// Consumes `steps` of fuel. Unwinds if the work is aborted.
 #[inline]
 pub fn burn(steps: usize) {
     let left = STEPS_LEFT.get().wrapping_sub_unsigned(steps);
@@ -92,7 +94,7 @@ pub fn burn(steps: usize) {
     }
 }
 
-/// The same for one pass over so many bytes.
+/// Consumes the fuel for one pass over `bytes` bytes.
 #[inline]
 pub fn burn_bytes(bytes: usize) {
     burn(1 + bytes / BYTES_A_STEP);
@@ -107,10 +109,10 @@ fn refuel() {
     }
 }
 
-/// Looks at the clock now.
+/// Checks the deadline now, without unwinding.
 ///
 /// # Errors
-/// The caller has to end the work.
+/// The caller must abort the work.
 pub fn check() -> Result<(), CutOff> {
     let Bound { now, deadline, .. } = BOUND.get();
     let cut_off = CUT_OFF.get().or_else(|| (now() >= deadline).then_some(CutOff::Time));
@@ -132,14 +134,14 @@ pub fn time_left() -> u64 {
     if has_deadline() { deadline.saturating_sub(now()) } else { u64::MAX }
 }
 
-/// The length to which a buffer may grow.
+/// Returns the maximum size of a buffer, in bytes.
 #[must_use]
 #[inline]
 pub fn bytes_left() -> usize {
     BOUND.get().bytes
 }
 
-/// Ends the work unless a buffer may have that length.
+/// Aborts the work if a buffer of this size would exceed the limit.
 #[inline]
 pub fn hold(bytes: usize) {
     if bytes > bytes_left() {
@@ -147,7 +149,8 @@ pub fn hold(bytes: usize) {
     }
 }
 
-/// The same for a reply that counts on after its buffer is emptied.
+/// Checks `bytes` against the limit and deducts them, for a reply that still counts after its
+/// buffer is cleared.
 pub fn keep(bytes: usize) {
     hold(bytes);
     if bytes_left() < usize::MAX {
@@ -159,7 +162,7 @@ pub fn keep(bytes: usize) {
 fn cut_off(why: CutOff) -> ! {
     CUT_OFF.set(CUT_OFF.get().or(Some(why)));
     STEPS_LEFT.set(0);
-    // Unlike a panic this calls no hook, and so leaves nothing in the log.
+    // Unlike a panic, this does not run the panic hook, so nothing is logged.
     resume_unwind(Box::new(why))
 }
 

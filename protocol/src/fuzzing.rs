@@ -1,5 +1,6 @@
-//! What must hold for any bytes whatever: one body a decoder, run by the fuzzer (`tests/fuzz`) and,
-//! from a seed, by `cargo test`. Not for use: the bodies panic, that is their purpose.
+//! Properties that must hold for arbitrary input, one function per decoder. Run by the fuzzer
+//! (`tests/fuzz`) and, with seeds, by `cargo test`. For tests only: the functions panic on a
+//! violation.
 
 mod peers;
 
@@ -24,8 +25,8 @@ const TIGHT: Limits = Limits {
     authenticated: false,
 };
 
-/// A request decoder finds the same requests and the same error however the bytes arrive, and holds
-/// no more than the bytes account for.
+/// The request decoder yields the same requests and error however the input is split, and its
+/// memory is proportional to the input.
 pub fn requests(data: &[u8]) {
     let [control, cut, bytes @ ..] = data else { return };
     let limits = if control & 1 == 0 { Limits::AUTHENTICATED } else { TIGHT };
@@ -56,14 +57,14 @@ fn feed_requests<'a>(limits: Limits, pieces: impl Iterator<Item = &'a [u8]>) -> 
             Err(error) => return (requests, Some(error.to_string())),
             Ok(consumed) => drop(buf.drain(..consumed)),
         }
-        // An argument takes six bytes at least and eight to remember; a vector may double.
+        // An argument takes at least six bytes of input and eight of bookkeeping; a vector may
+        // double.
         assert!(decoder.held_bytes() <= 64 + buf.len() * 8 / 6 * 2, "{}", decoder.held_bytes());
     }
     (requests, None)
 }
 
-/// A value decoder finds the same replies however the bytes arrive, and reads back what they are
-/// when written again.
+/// The value decoder yields the same replies however the input is split, and they round-trip.
 pub fn values(data: &[u8]) {
     let [control, cut, bytes @ ..] = data else { return };
     let limits = if control & 1 == 0 { Limits::AUTHENTICATED } else { TIGHT };
@@ -75,8 +76,7 @@ pub fn values(data: &[u8]) {
     assert_eq!((&again.0, again.1), (&whole.0, None), "written again");
 }
 
-/// The replies found, written one after the other (NaN equals nothing, its text does), and the text
-/// of the error that ended them.
+/// Returns the decoded replies, re-encoded so that NaN compares equal, and the final error, if any.
 fn feed_values<'a>(
     limits: Limits,
     pieces: impl Iterator<Item = &'a [u8]>,
@@ -101,7 +101,7 @@ fn feed_values<'a>(
     (values, None)
 }
 
-/// Whatever is read as an entry is written again as the same bytes, up to the first damage.
+/// A decoded entry re-encodes to the same bytes, up to the first corruption.
 pub fn entries(data: &[u8]) {
     let Ok(entry) = EntryRef::decode(data) else { return };
     let mut again = Vec::new();
@@ -119,7 +119,7 @@ pub fn entries(data: &[u8]) {
     assert_eq!(again.len(), data.len());
 }
 
-/// Words that are read from a line are read back when every byte of them is escaped.
+/// The arguments of an inline command round-trip when every byte is escaped.
 pub fn inline(data: &[u8]) {
     let Some(words) = inline_split(data) else { return };
     let mut line = String::new();
@@ -130,7 +130,7 @@ pub fn inline(data: &[u8]) {
     assert_eq!(inline_split(line.as_bytes()), Some(words));
 }
 
-/// A pattern matches what the definition says it matches.
+/// Glob matching agrees with its definition.
 pub fn globs(data: &[u8]) {
     let [len, rest @ ..] = data else { return };
     let (pattern, text) = rest.split_at(usize::from(*len).min(rest.len()).min(12));
@@ -202,7 +202,7 @@ impl Rng {
             .collect()
     }
 
-    /// Damages `bytes` in up to three places.
+    /// Corrupts `bytes` in up to three places.
     pub fn damage(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..self.below(4) {
             let at = self.below(bytes.len() + 1);
@@ -217,7 +217,7 @@ impl Rng {
     }
 }
 
-/// Requests as clients send them, of both forms.
+/// Generates multibulk and inline requests.
 pub fn sample_requests(rng: &mut Rng) -> Vec<u8> {
     let mut out = Vec::new();
     for _ in 0..=rng.below(4) {
@@ -258,7 +258,7 @@ pub fn sample_value(rng: &mut Rng, depth: usize) -> Value {
     }
 }
 
-/// A double that is a number.
+/// Generates a double other than NaN.
 pub fn sample_double(rng: &mut Rng) -> f64 {
     match rng.below(3) {
         0 => (rng.next_u64() as i64 >> rng.below(64)) as f64,

@@ -9,8 +9,8 @@
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
     if text.is_empty() {
-        // As Redis has it: no pattern but the empty one matches the empty text, not even `*`.
-        // KEYS and SCAN take a lone `*` for all keys without asking here.
+        // As in Redis, only the empty pattern matches the empty text, not even `*`. KEYS and SCAN
+        // special-case a single `*` and do not call this.
         return pattern.is_empty();
     }
     let (mut p, mut t) = (0, 0);
@@ -32,7 +32,8 @@ pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
             Some(used) => (p, t) = (p + used, t + 1),
             None => match resume {
                 Some((star, from)) => {
-                    // Short patterns cost no more than the text, which its reader counts.
+                    // With a short pattern, the cost is proportional to the text, whose reader
+                    // burns the fuel.
                     if pattern.len() > 64 {
                         crate::fuel::burn(pattern.len() / 16);
                     }
@@ -45,7 +46,8 @@ pub fn matches(pattern: &[u8], text: &[u8], ignore_case: bool) -> bool {
     }
 }
 
-/// Whether the first element of `pattern` (not a `*`) matches `byte`: how many pattern bytes it takes.
+/// Matches the first element of `pattern` (not a `*`) against `byte`. Returns the element's length
+/// on a match.
 fn step(pattern: &[u8], byte: u8, ignore_case: bool) -> Option<usize> {
     match pattern {
         [] => None,

@@ -1,5 +1,5 @@
-//! The numbers by which nodes, shards and log positions are known: one type each, so that an index
-//! is never taken for a term.
+//! Newtypes for node ids, shard ids and log positions, so that an index cannot be mistaken for a
+//! term.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ id! {
     ShardId(u32)
 }
 id! {
-    /// A commit epoch of a pool.
+    /// A pool's checkpoint epoch.
     Epoch(u64)
 }
 id! {
@@ -44,12 +44,13 @@ id! {
     Term(u64)
 }
 
-/// A cluster: drawn once at its birth. Nodes that belong to none yet say [`ClusterId::NONE`].
+/// A cluster's id, chosen at random when it is created. Nodes that have not joined one use
+/// [`ClusterId::NONE`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
-    /// Of no cluster yet.
+    /// No cluster yet.
     pub const NONE: Self = Self([0; 16]);
 
     /// Whether a node under this id belongs to no cluster yet.
@@ -67,10 +68,10 @@ impl fmt::Display for ClusterId {
 }
 
 impl ShardId {
-    /// The shard that a cluster begins with: it has all keys until they are spread, and always what every
-    /// node must know.
+    /// The initial shard. It owns all keys until the cluster is sharded, and always stores the
+    /// cluster-wide metadata.
     pub const FIRST: Self = Self(0);
-    /// Stands where a message concerns a node, not one of its shards.
+    /// Used in messages that address a node instead of one of its shards.
     pub const NONE: Self = Self(u32::MAX);
 }
 

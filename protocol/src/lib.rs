@@ -1,8 +1,7 @@
-//! What is said: RESP, the command table, hash slots, replicated operations.
+//! Cairn's protocols: RESP, the command table, hash slots and replicated operations.
 //!
-//! Everything here turns bytes into meaning or meaning into bytes. It imports nothing of the
-//! workspace; it never knows a socket, a clock, a source of randomness or a runtime, and holds no
-//! state beyond that of a half-read message.
+//! This crate only encodes and decodes. It depends on no other workspace crate, uses no sockets,
+//! clocks, randomness or async runtime, and holds no state beyond a partly read message.
 #![forbid(unsafe_code)]
 
 pub mod artifact;

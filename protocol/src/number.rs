@@ -1,6 +1,7 @@
-//! Numbers as Redis reads and writes them: strict decimal integers, doubles by `strtod`'s grammar.
+//! Numbers as Redis parses and formats them: strict decimal integers, and doubles by `strtod`'s
+//! grammar.
 //!
-//! Nothing here goes through `std::fmt` for integers: they stand in almost every reply.
+//! Integers bypass `std::fmt`, since almost every reply contains some.
 
 mod grisu;
 
@@ -64,7 +65,7 @@ pub(crate) fn write_before(buf: &mut [u8], end: usize, mut value: u64) -> usize 
     at
 }
 
-/// "00", "01" .. "99": two digits a division.
+/// "00", "01" .. "99": two digits per division.
 static PAIRS: [u8; 200] = pairs();
 
 const fn pairs() -> [u8; 200] {
@@ -147,9 +148,9 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     exact_kind.then_some(if negative { -value } else { value })
 }
 
-/// Reads a double as C's `strtod` does where Redis calls it without looking at the length, for the
-/// ends of score ranges: space before it is skipped, what is too large is infinite, what is too
-/// small is zero, a NUL ends the text, and the empty text is 0. NaN is refused.
+/// Parses a double like C's `strtod`, as Redis does for score range bounds: leading whitespace is
+/// skipped, overflow gives infinity, underflow gives zero, a NUL ends the text, and the empty text
+/// is 0. NaN is rejected.
 #[must_use]
 pub fn parse_f64_as_c(text: &[u8]) -> Option<f64> {
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
@@ -174,7 +175,7 @@ fn split_sign(text: &[u8]) -> (bool, &[u8]) {
 /// A number without its sign.
 struct Magnitude {
     value: f64,
-    /// Not infinite unless the text said so, and zero only if it did.
+    /// False if the value overflowed to infinity or underflowed to zero.
     exact_kind: bool,
 }
 
@@ -282,7 +283,7 @@ fn scaled(bits: u64, scale: i64) -> f64 {
 /// Appends `value` as Redis 7.2 prints a double: `inf`, `-inf`, `nan`, integers plainly, else about
 /// the shortest digits that read back the same, with an exponent only where that is shorter.
 pub fn push_f64(out: &mut Vec<u8>, value: f64) {
-    // 2^62: up to there Redis prints an integral double as the integer it is.
+    // 2^62: up to here, Redis prints an integral double as an integer.
     const PLAIN_MAX: f64 = 4_611_686_018_427_387_904.0;
     if value.is_nan() {
         out.extend_from_slice(b"nan");

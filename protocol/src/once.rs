@@ -1,13 +1,13 @@
-//! The name by which a shard knows an operation again, and so executes it once.
+//! The dedup id by which a shard recognises a retried operation, for exactly-once execution.
 //!
-//! A *sender* has one request under way at a time, and gives each a later time than the one before. So a shard needs
-//! only the replies to a sender's newest request. Times are near the cluster's clock, so a shard can forget old
-//! senders and still tell that a request may have been one of theirs.
+//! A *sender* has one request in flight at a time, with increasing timestamps, so a shard needs to
+//! keep only the replies to each sender's latest request. Timestamps are close to cluster time, so
+//! a shard can expire old senders and still detect a request that may have come from one.
 //!
 //! ```text
 //! bytes       field
 //!  0      8   sender
-//!  8      1   flags: bit 0 RESP3, bit 1 a client's, bit 2 binding, bit 3 reads do not use their keys
+//!  8      1   flags: bit 0 RESP3, bit 1 from a client, bit 2 binding, bit 3 no-touch reads
 //!  9      7   time_us
 //! 16      1   step
 //! 17      2   part
@@ -17,42 +17,43 @@ use crate::number::parse_u64;
 use crate::resp::Proto;
 use crate::slot::SlotId;
 
-/// Bytes that the name adds to an operation.
+/// Size of an encoded dedup id.
 pub const ONCE_BYTES: usize = 19;
-/// The words `CAIRN.ONCE id time`.
+/// Number of arguments in the prefix `CAIRN.ONCE id time`.
 pub const PREFIX_WORDS: usize = 3;
-/// A client's time may be so far from the cluster's.
+/// Maximum difference between a client's timestamp and cluster time.
 pub const WINDOW_US: u64 = 60_000_000;
 const TIME_US_MAX: u64 = (1 << 56) - 1;
 
-/// The two kinds of senders. Each has its own room, so clients cannot crowd nodes out.
+/// The kind of sender. Each kind has its own quota of dedup records, so clients cannot starve
+/// nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SenderKind {
-    /// A node that forwards a batch. It repeats the batch at the same shard.
+    /// A node that forwards a batch. It retries on the same shard.
     #[default]
     Node,
-    /// A client with `CAIRN.ONCE`. It repeats its command wherever the keys are by then.
+    /// A client using `CAIRN.ONCE`. Its retry goes to whichever shard then owns the keys.
     Client,
 }
 
 impl SenderKind {
-    /// Both, by their numbers.
+    /// Both kinds, indexed by discriminant.
     pub const ALL: [SenderKind; 2] = [SenderKind::Node, SenderKind::Client];
 
-    /// The start of the names of their receipts, in the hidden database.
+    /// Returns the key prefix of this kind's dedup records in the hidden database.
     #[must_use]
     pub const fn tag(self) -> &'static [u8; 6] {
         [b"{node}", b"{once}"][self as usize]
     }
 
-    /// The slot of these names.
+    /// Returns the hash slot of those keys.
     #[must_use]
     pub const fn slot(self) -> SlotId {
         SlotId::new([14143, 12076][self as usize]).expect("a slot")
     }
 }
 
-/// The name of an operation, and all that a replica needs to make its reply.
+/// An operation's dedup id, with the settings that a replica needs to produce its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Once {
     /// The kind of its sender.
@@ -61,15 +62,16 @@ pub struct Once {
     pub sender: u64,
     /// The request's time, in microseconds since the Unix epoch.
     pub time_us: u64,
-    /// The command's place in a client's request.
+    /// The command's index in a client's request.
     pub step: u8,
-    /// A part of a command that is divided over shards, or of a node's batch; 0 is the whole.
+    /// The part number within a multi-shard command or a node's batch; 0 means the whole.
     pub part: u16,
     /// The protocol of the reply.
     pub proto: Proto,
-    /// Another attempt may be under way, so even a script that writes nothing leaves its reply.
+    /// Another attempt may be in flight, so the reply is recorded even for a script that writes
+    /// nothing.
     pub is_binding: bool,
-    /// A read does not count as a use of its keys.
+    /// Reads do not update their keys' access metadata.
     pub peeks: bool,
 }
 
@@ -86,7 +88,7 @@ impl Once {
         bytes
     }
 
-    /// The offset of a flag that [`Once::decode`] would overlook.
+    /// Returns the offset of an unknown flag, which [`Once::decode`] would ignore.
     #[inline]
     pub(crate) fn unknown_flag_at(bytes: &[u8; ONCE_BYTES]) -> Option<usize> {
         (bytes[8] >> 4 != 0).then_some(8)
@@ -112,7 +114,7 @@ impl Once {
 /// Reads a client's `time_us` or `time_us-step`.
 #[must_use]
 pub fn parse_time(word: &[u8]) -> Option<(u64, u32)> {
-    // The times of these centuries have 16 digits.
+    // Fast path: present-day timestamps have 16 digits.
     let (time_us, rest) = match word.as_chunks::<8>().0 {
         [high @ [b'1'..=b'9', ..], low, ..]
             if let (Some(high), Some(low), None | Some(b'-')) =
@@ -128,7 +130,7 @@ pub fn parse_time(word: &[u8]) -> Option<(u64, u32)> {
     Some((time_us, rest.get(1..).map_or(Some(0), parse_u64)?.try_into().ok()?))
 }
 
-/// Adds neighbouring digits up within one word: to pairs, to fours, to the whole.
+/// Parses eight digits with SWAR, combining them into pairs, then fours, then the result.
 fn eight_digits(text: [u8; 8]) -> Option<u64> {
     const EACH: u64 = u64::MAX / 0xff;
     let digits = u64::from_le_bytes(text) ^ (u64::from(b'0') * EACH);

@@ -1,14 +1,14 @@
-//! The replicated operation: what the log holds and what every replica applies.
+//! The encoding of replicated operations, which the log stores and every replica applies.
 //!
 //! An *entry* is the payload of one log record: a header and the operations of a batch. The header
-//! carries all that apply may know beside the data: the time and the seed stamped by the proposer,
-//! and the version of the engine that is meant. Operation `i` of an entry uses `seed + i`.
-//! All integers are little-endian; reserved bytes are zero and are refused otherwise.
+//! has every input to apply other than the data: the proposer's time and seed, and the engine
+//! version. Operation `i` of an entry uses `seed + i`. All integers are little-endian; nonzero
+//! reserved bytes are rejected.
 //!
 //! ```text
 //! entry        bytes   field
 //!  0            1      version: 1
-//!  1            1      flags: bit 0, the leader evicts behind the entry (engine version 4)
+//!  1            1      flags: bit 0, the leader evicts after the entry (engine version 4)
 //!  2            2      engine_version
 //!  4            4      count of operations
 //!  8            8      now_ms: milliseconds since the Unix epoch
@@ -18,18 +18,18 @@
 //! 32            ..     operations
 //!
 //! operation
-//!  0            4      len: bytes of the operation, these four included
+//!  0            4      len: size of the operation, including this field
 //!  4            2      command: a CommandId
 //!  6            1      db: 0 to 15, or 16 for the hidden one; 0 with flag 1
-//!  7            1      flags: bit 0, some argument is staged; bit 1, the database is another;
-//!                      bit 2, it is executed once (engine version 4); bit 3, it is fenced (5)
+//!  7            1      flags: bit 0, some argument is staged; bit 1, 64-bit database number;
+//!                      bit 2, exactly-once (engine version 4); bit 3, fenced (5)
 //!  8            4      argc
 //! 12            8      with flag 1 only: the database
-//! ..            4*argc end of each argument within the bytes that follow; bit 31: the argument is
-//!                      the 8-byte id of one staged before
+//! ..            4*argc end offset of each argument within the bytes that follow; bit 31: the
+//!                      argument is the 8-byte id of a staged argument
 //! ..            ..     bytes of the arguments, the command's name first
-//! ..            8      with flag 3 only: its fencing token (`crate::fence`)
-//! ..            19     with flag 2 only: its name (`crate::once`)
+//! ..            8      with flag 3 only: the fencing token (`crate::fence`)
+//! ..            19     with flag 2 only: the dedup id (`crate::once`)
 //! ```
 
 use std::fmt;
@@ -44,9 +44,9 @@ use crate::resp::Argv;
 pub const VERSION: u8 = 1;
 /// Bytes of an entry's header.
 pub const ENTRY_HEADER_BYTES: usize = 32;
-/// Bytes of an operation before its table of ends.
+/// Size of an operation's fixed header.
 pub const OP_HEADER_BYTES: usize = 12;
-/// The longest an operation may be: larger arguments are staged first.
+/// Maximum size of an operation. Larger arguments are staged first.
 pub const OP_BYTES_MAX: usize = (1 << 31) - 1;
 
 const FLAG_EVICTS_BEHIND: u8 = 1;
@@ -54,27 +54,29 @@ const FLAG_STAGED: u8 = 1;
 const FLAG_DATABASE: u8 = 2;
 const FLAG_ONCE: u8 = 4;
 const FLAG_FENCED: u8 = 8;
-/// The engine version that knows [`FLAG_FENCED`].
+/// The engine version that introduced [`FLAG_FENCED`].
 const FENCES_VERSION: u16 = 5;
-/// The byte that stands for the hidden database.
+/// The `db` byte that denotes the hidden database.
 const STAGE_BYTE: u8 = 16;
 const STAGED_BIT: u32 = crate::resp::STAGED_BIT;
 const STAGE_ID_BYTES: usize = 8;
 
-/// What an entry says of all its operations.
+/// The fields common to all operations of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// The engine's behaviour that is meant, raised once every replica has it.
+    /// The engine version to apply the entry with. Raised once every replica supports it.
     pub engine_version: u16,
     /// How many operations follow.
     pub count: u32,
-    /// Milliseconds since the Unix epoch, as the proposer's clock said.
+    /// The proposer's time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// Where the operations' randomness comes from.
+    /// The seed for the operations' randomness.
     pub seed: u64,
-    /// The leader evicts keys for what the operations add, so the shard's limit refuses none of them.
+    /// The leader evicts keys afterwards to compensate, so the shard's memory limit rejects none of
+    /// the operations.
     pub evicts_behind: bool,
-    /// The room in the pool that the leader has measured or allowed for them; 0 if it does not say.
+    /// Pool space that the leader measured or budgeted for the operations, in KiB; 0 if
+    /// unspecified.
     pub room_kib: u32,
 }
 
@@ -99,7 +101,7 @@ pub fn encode_op(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>)
     encode(out, command, db, argv, &[]);
 }
 
-/// Appends all of an operation but the bytes of its last argument. Those make it whole wherever they follow.
+/// Appends an operation without the bytes of its last argument, which the caller must write next.
 ///
 /// # Panics
 /// As [`encode_op`].
@@ -139,7 +141,7 @@ fn encode(out: &mut Vec<u8>, command: CommandId, db: u64, argv: Argv<'_>, staged
     set_len(&mut out[start..], len);
 }
 
-/// Names the last operation in `out`, which begins at `start`, or takes its name off.
+/// Sets or removes the dedup id of the last operation in `out`, which begins at `start`.
 pub fn set_once(out: &mut Vec<u8>, start: usize, once: Option<Once>) {
     if out[start + 7] & FLAG_ONCE != 0 {
         out[start + 7] &= !FLAG_ONCE;
@@ -153,7 +155,8 @@ pub fn set_once(out: &mut Vec<u8>, start: usize, once: Option<Once>) {
     set_len(&mut out[start..], len);
 }
 
-/// Gives a fencing token to the last operation in `out`, which begins at `start` and has no name yet.
+/// Adds a fencing token to the last operation in `out`, which begins at `start` and must not have a
+/// dedup id yet.
 pub fn set_fence(out: &mut Vec<u8>, start: usize, fence: Fence) {
     debug_assert_eq!(out[start + 7] & (FLAG_FENCED | FLAG_ONCE), 0);
     out[start + 7] |= FLAG_FENCED;
@@ -162,14 +165,14 @@ pub fn set_fence(out: &mut Vec<u8>, start: usize, fence: Fence) {
     set_len(&mut out[start..], len);
 }
 
-/// The name of the sound operation that fills `bytes`, without a look at its arguments.
+/// Returns the dedup id of the valid operation that fills `bytes`, without parsing its arguments.
 #[must_use]
 #[inline]
 pub fn once_of(bytes: &[u8]) -> Option<Once> {
     bytes.last_chunk().filter(|_| bytes[7] & FLAG_ONCE != 0).map(Once::decode)
 }
 
-/// All that stands before the table of ends, with a length of 0.
+/// Appends everything before the table of end offsets, with a placeholder length of 0.
 #[inline]
 fn push_header(out: &mut Vec<u8>, command: CommandId, db: u64, argc: usize, flags: u8) {
     let (byte, named) = match db {
@@ -191,7 +194,7 @@ fn set_len(op: &mut [u8], len: usize) {
     op[..4].copy_from_slice(&(len as u32).to_le_bytes());
 }
 
-/// The table of ends; returns the last.
+/// Appends the table of end offsets and returns the last offset.
 #[inline]
 fn push_ends(out: &mut Vec<u8>, argv: Argv<'_>) -> usize {
     let mut end = 0;
@@ -202,14 +205,14 @@ fn push_ends(out: &mut Vec<u8>, argv: Argv<'_>) -> usize {
     end
 }
 
-/// The table of ends, then the bytes.
+/// Appends the table of end offsets, then the argument bytes.
 fn push_args(out: &mut Vec<u8>, argv: Argv<'_>) {
     let end = push_ends(out, argv);
     out.reserve(end);
     argv.for_each(|arg| out.extend_from_slice(arg));
 }
 
-/// The same with ids in the place of staged arguments.
+/// Like `push_args`, but writes ids in place of staged arguments.
 #[cold]
 #[inline(never)]
 fn push_args_staged(out: &mut Vec<u8>, argv: Argv<'_>, staged: &[(usize, u64)]) {
@@ -232,29 +235,29 @@ fn push_args_staged(out: &mut Vec<u8>, argv: Argv<'_>, staged: &[(usize, u64)]) 
     }
 }
 
-/// Why bytes are not an entry. Offsets are from the entry's first byte.
+/// An error in decoding an entry. Offsets are from the entry's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpError {
     /// Written by a newer build.
     Version {
-        /// What the entry says.
+        /// The entry's format version.
         found: u8,
     },
-    /// Reserved bytes or flags are set: a newer build wrote what this one would misread.
+    /// Reserved bytes or flags are set: this build would misread the newer format.
     Reserved {
-        /// Where.
+        /// The byte offset.
         offset: usize,
     },
     /// A command this build does not know.
     UnknownCommand {
         /// Its number.
         number: u16,
-        /// Where.
+        /// The byte offset.
         offset: usize,
     },
-    /// Lengths that do not fit each other.
+    /// The entry is corrupt: its lengths are inconsistent.
     Damaged {
-        /// Where.
+        /// The byte offset.
         offset: usize,
     },
 }
@@ -325,28 +328,29 @@ impl<'a> EntryRef<'a> {
         &self.header
     }
 
-    /// The operations in order. After an error there are no more: what follows means nothing.
+    /// Iterates over the operations in order, stopping after the first error.
     #[must_use]
     pub fn ops(&self) -> Ops<'a> {
         Ops { left: Some(self.header.count), body: self.body, at: 0, stopped: false }
     }
 }
 
-/// The operations that fill `body`, back to back: those of a transaction. Offsets of errors are as
-/// if an entry's header stood before it.
+/// Iterates over concatenated operations, such as a transaction's body. Error offsets assume a
+/// preceding entry header.
 #[must_use]
 pub fn operations(body: &[u8]) -> Ops<'_> {
     Ops { left: None, body, at: 0, stopped: false }
 }
 
-/// The same operations in runs, each of `bytes` or a little more, that [`operations`] reads.
+/// Splits `body` at operation boundaries into chunks of `bytes` or slightly more, each readable by
+/// [`operations`].
 pub fn runs(mut body: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let mut end = 0;
         while end < bytes
             && let Some(len) = u32_at(body, end)
         {
-            // What makes no sense is one run, and said so by whoever reads it.
+            // Malformed input is passed through, for the decoder to report.
             end = end.saturating_add(len.max(1) as usize).min(body.len());
         }
         let (run, rest) = body.split_at(if end == 0 { body.len() } else { end });
@@ -358,7 +362,7 @@ pub fn runs(mut body: &[u8], bytes: usize) -> impl Iterator<Item = &[u8]> {
 /// The operations of an entry, or of a transaction.
 #[derive(Clone, Debug)]
 pub struct Ops<'a> {
-    /// How many there must still be; None: as many as there are.
+    /// Number of operations still expected; `None` reads to the end.
     left: Option<u32>,
     body: &'a [u8],
     at: usize,
@@ -395,7 +399,7 @@ impl<'a> Iterator for Ops<'a> {
 /// One operation, borrowed from an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct OpRef<'a> {
-    /// What to do.
+    /// The command to execute.
     pub command: CommandId,
     /// The database, as SELECT chose it, or [`database::STAGE`].
     pub db: u64,
@@ -422,7 +426,7 @@ impl<'a> OpRef<'a> {
         if len == bytes.len() { Ok(op) } else { Err(OpError::Damaged { offset: len }) }
     }
 
-    /// Reads the operation at the front of `bytes`, which lies at `offset`; also its length.
+    /// Decodes the first operation of `bytes`, located at `offset`. Also returns its length.
     #[inline(always)]
     fn split_first(bytes: &'a [u8], offset: usize) -> Result<(Self, usize), OpError> {
         let damaged = |at: usize| OpError::Damaged { offset: offset + at };
@@ -469,8 +473,8 @@ impl<'a> OpRef<'a> {
         Ok((op, len))
     }
 
-    /// The ends rise, stay within the bytes and use them up; staged arguments are ids and are
-    /// announced by the flag. `Err` holds the first position that does not fit.
+    /// Checks that the end offsets never decrease and cover the bytes exactly, and that staged
+    /// arguments are ids and match the flag. `Err` holds the first invalid index.
     #[inline(always)]
     fn check_ends(&self, ends: &[[u8; 4]], len_bytes: usize) -> Result<(), usize> {
         let (mut start, mut staged) = (0, false);
@@ -497,7 +501,7 @@ impl<'a> OpRef<'a> {
         self.argv
     }
 
-    /// Its name, if it is to be executed once.
+    /// Returns the dedup id of an exactly-once operation.
     #[must_use]
     #[inline]
     pub fn once(&self) -> Option<Once> {
@@ -511,7 +515,8 @@ impl<'a> OpRef<'a> {
         self.fence
     }
 
-    /// The engine that it needs. What is staged is a value, and tells no form from another.
+    /// Returns the minimum engine version required. Staged arguments are values, so they never
+    /// affect it.
     #[must_use]
     pub fn engine_version(&self) -> u16 {
         let needed = self.command.spec().engine_version_in(self.db, self.argv());
@@ -535,7 +540,8 @@ impl<'a> OpRef<'a> {
     }
 }
 
-/// The database at the front of `bytes`, and the rest. None unless a client can name it, and no byte can.
+/// Splits off a leading 64-bit database number. Returns `None` if it is invalid or has a one-byte
+/// encoding.
 fn named_database(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (db, rest) = bytes.split_first_chunk()?;
     let db = u64::from_le_bytes(*db);

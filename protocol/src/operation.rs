@@ -1,19 +1,20 @@
-//! Operations on all shards, as the [shard map](crate::slot_map::ShardMap) records them while they are under way.
+//! Cluster-wide operations, as the [shard map](crate::slot_map::ShardMap) records them while they
+//! are in progress.
 
 use std::fmt::Write;
 
-/// What all shards are to do atomically.
+/// An action that all shards perform atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Take the snapshot of this name.
     Create(Vec<u8>),
-    /// Drop it.
+    /// Drop the snapshot of this name.
     Drop(Vec<u8>),
-    /// Go back to a snapshot.
+    /// Roll back to a snapshot.
     Rollback {
         /// Its name.
         name: Vec<u8>,
-        /// Later snapshots may be dropped for that.
+        /// Whether newer snapshots may be dropped.
         drops_later: bool,
     },
     /// Empty database 0.
@@ -23,7 +24,8 @@ pub enum Action {
 }
 
 impl Action {
-    /// One word of letters and digits. Released builds know those of snapshots.
+    /// Encodes the action as one alphanumeric word. The snapshot encodings must match those of
+    /// released builds.
     #[must_use]
     pub fn encode(&self) -> String {
         let (kind, name): (_, &[u8]) = match self {
@@ -41,7 +43,7 @@ impl Action {
         })
     }
 
-    /// Reads that word.
+    /// Parses an encoded action.
     #[must_use]
     pub fn decode(text: &str) -> Option<Action> {
         let (kind, name) = text.split_at_checked(2)?;
@@ -70,7 +72,7 @@ impl Action {
     }
 }
 
-/// The operation that is under way.
+/// The cluster-wide operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The revision of the map that recorded it, and so the id in its [tokens](crate::fence). 0 for a rollback that

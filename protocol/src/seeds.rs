@@ -38,10 +38,10 @@ pub fn by_tier<T>(quick: T, full: T) -> T {
     }
 }
 
-/// The number in an environment variable, if that is set.
+/// Parses a numeric environment variable, if it is set.
 ///
 /// # Panics
-/// If it is no number.
+/// If its value is not a number.
 #[must_use]
 pub fn setting<T: FromStr>(variable: &str) -> Option<T> {
     let text = std::env::var(variable).ok()?;

@@ -38,7 +38,7 @@ pub fn slot_of(key: &[u8]) -> SlotId {
     SlotId(crc16(hash_tag(key)) % SLOTS)
 }
 
-/// A short text without braces whose slot that is: between braces it has a key be of it.
+/// Returns a short hash tag, without braces, that maps to `slot`.
 #[must_use]
 pub fn tag_of(slot: SlotId) -> [u8; 3] {
     static TAGS: OnceLock<Vec<[u8; 3]>> = OnceLock::new();
@@ -49,7 +49,7 @@ pub fn tag_of(slot: SlotId) -> [u8; 3] {
             .flat_map(|a| letters().map(move |b| (a, b)))
             .flat_map(|(a, b)| letters().map(move |c| [a, b, c]))
         {
-            // The first that there is, as Valkey has it.
+            // Keep the first match, as Valkey does.
             let known = &mut tags[usize::from(slot_of(&tag).get())];
             if *known == [0; 3] {
                 *known = tag;
@@ -60,8 +60,8 @@ pub fn tag_of(slot: SlotId) -> [u8; 3] {
     tags[usize::from(slot.get())]
 }
 
-/// The part of `key` that decides its slot: what stands between the first `{` and the first `}`
-/// after it, unless that is empty or missing; then the whole key.
+/// Returns the part of `key` that determines its slot: the text between the first `{` and the next
+/// `}`, or the whole key if that is empty or missing.
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };

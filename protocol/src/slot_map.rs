@@ -1,7 +1,8 @@
-//! Which shard has which keys, and where its replicas are.
+//! The shard map: key ownership and replica placement.
 //!
-//! A *unit* moves from shard to shard as one: a hash slot of database 0 together with the families of
-//! databases that belong to this slot, or one of the databases 1 to 15 with its family. A cluster that was never spread has no map: its first shard has all units.
+//! A *unit* is the granularity of migration: either a hash slot of database 0 with the database
+//! families that map to that slot, or one of the databases 1 to 15 with its family. A cluster that
+//! was never sharded has no map: its first shard owns all units.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -13,19 +14,19 @@ use crate::slot::{SLOTS, SlotId, slot_of};
 
 /// The databases 1 to 15, each a unit.
 const WHOLE_DATABASES: u16 = 15;
-/// What a map begins with. A later form has another number.
+/// The first line of an encoded map, with the format version.
 const HEAD: &str = "cairn-shards 1";
-/// The most shards that a cluster is spread over: each costs every node of its replicas some memory.
+/// Maximum number of shards. Each costs memory on every node that hosts one of its replicas.
 pub const SHARDS_MAX: usize = 1024;
 
-/// What moves from shard to shard as one.
+/// A migration unit: keys that always move between shards together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Unit(u16);
 
 impl Unit {
-    /// How many there are.
+    /// Number of units.
     pub const COUNT: u16 = SLOTS + WHOLE_DATABASES;
-    /// The last one.
+    /// The last unit.
     pub const LAST: Unit = Unit(Unit::COUNT - 1);
 
     /// The unit of that number.
@@ -34,13 +35,13 @@ impl Unit {
         if number < Unit::COUNT { Some(Unit(number)) } else { None }
     }
 
-    /// The one that a key belongs to.
+    /// Returns the unit of a key.
     #[must_use]
     pub fn of(db: u64, key: &[u8]) -> Unit {
         Unit::of_slot(db, slot_of(key))
     }
 
-    /// The one that a slot of a database belongs to.
+    /// Returns the unit of a slot of a database.
     #[must_use]
     pub fn of_slot(db: u64, slot: SlotId) -> Unit {
         match db {
@@ -49,7 +50,7 @@ impl Unit {
         }
     }
 
-    /// The one that has the family of a database. Database 0 itself lies in all slots.
+    /// Returns the unit of a database's family. Database 0 itself spans all slots.
     #[must_use]
     pub fn of_family(db: u64) -> Unit {
         match database::family(db) {
@@ -64,20 +65,20 @@ impl Unit {
         self.0
     }
 
-    /// Its database among the classic ones.
+    /// Returns the unit's database, from 0 to 15.
     #[must_use]
     pub const fn db(self) -> u64 {
         if self.0 < SLOTS { 0 } else { (self.0 - SLOTS + 1) as u64 }
     }
 
-    /// Its slots: one of database 0, all of another.
+    /// Returns the unit's slots: one for database 0, all for any other.
     pub fn slots(self) -> impl Iterator<Item = SlotId> {
         let (from, to) = if self.0 < SLOTS { (self.0, self.0 + 1) } else { (0, SLOTS) };
         (from..to).filter_map(SlotId::new)
     }
 }
 
-/// A slot's number, or `db` and that of a database.
+/// Formats as the slot number, or as `dbN`.
 impl fmt::Display for Unit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.db() {
@@ -87,45 +88,45 @@ impl fmt::Display for Unit {
     }
 }
 
-/// Units that follow one another, the last included.
+/// An inclusive range of units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run {
-    /// The first.
+    /// The first unit.
     pub first: Unit,
-    /// The last.
+    /// The last unit.
     pub last: Unit,
 }
 
 impl Run {
-    /// All there are.
+    /// All units.
     pub const ALL: Run = Run { first: Unit(0), last: Unit::LAST };
 
-    /// The run from one to the other; none where there is no unit between them.
+    /// Returns the range `first..=last`, or `None` if it is empty or out of bounds.
     #[must_use]
     pub fn new(first: u16, last: u16) -> Option<Run> {
         let run = Run { first: Unit::new(first)?, last: Unit::new(last)? };
         (first <= last).then_some(run)
     }
 
-    /// Whether a unit is in it.
+    /// Whether the range contains `unit`.
     #[must_use]
     pub fn contains(self, unit: Unit) -> bool {
         (self.first..=self.last).contains(&unit)
     }
 
-    /// Its units.
+    /// Iterates over the units.
     pub fn units(self) -> impl Iterator<Item = Unit> {
         (self.first.0..=self.last.0).map(Unit)
     }
 
-    /// How many units two runs have in common.
+    /// Returns the number of units in both ranges.
     #[must_use]
     pub fn common(self, other: Run) -> u16 {
         let (first, last) = (self.first.max(other.first), self.last.min(other.last));
         (last.0 + 1).saturating_sub(first.0)
     }
 
-    /// How many units it has.
+    /// Returns the number of units.
     #[must_use]
     pub fn count(self) -> u16 {
         self.last.0 - self.first.0 + 1
@@ -141,52 +142,52 @@ impl fmt::Display for Run {
     }
 }
 
-/// Where a shard's replicas are to be.
+/// The target placement of a shard's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placed {
     /// The nodes.
     pub nodes: Vec<NodeId>,
-    /// The one that begins the shard's group by itself and takes the others in; none once that is done.
+    /// The node that bootstraps the shard's Raft group and adds the others; `None` once that is
+    /// done.
     pub seed: Option<NodeId>,
 }
 
-/// Who has some units.
+/// The ownership of a range of units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owned {
     /// The units.
     pub run: Run,
-    /// The shard that has them, or is to get them.
+    /// The owner, or the target of a migration.
     pub shard: ShardId,
-    /// The shard that had them before: it has those of them that have not moved yet.
+    /// The previous owner, which still holds the units that have not migrated yet.
     pub before: ShardId,
 }
 
-/// Which shard has which keys, and on which nodes.
+/// Maps keys to shards, and shards to nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardMap {
-    /// Rises with each change.
+    /// Increases with each change.
     pub revision: u64,
-    /// How many replicas a shard is to have, as far as there are nodes.
+    /// The replication factor, as far as there are enough nodes.
     pub replicas: u16,
-    /// Nodes that are to be emptied.
+    /// Nodes being drained.
     pub draining: BTreeSet<NodeId>,
-    /// The shards that hold data. The first shard of the cluster holds what all nodes must know, and is not
-    /// among them.
+    /// The data shards. Excludes the first shard, which stores the cluster-wide metadata.
     pub shards: BTreeMap<ShardId, Placed>,
-    /// The operation on all shards that is under way. Each coordinator resumes it.
+    /// The cluster-wide operation in progress. A new coordinator resumes it.
     pub operation: Option<Operation>,
-    /// The last one that was committed.
+    /// The last committed cluster-wide operation.
     pub committed: Committed,
-    /// Every unit once, in order.
+    /// Sorted ranges that cover every unit exactly once.
     owned: Vec<Owned>,
 }
 
-/// A map that cannot be read: the line.
+/// A shard map parse error, with the offending line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(pub String);
 
 impl ShardMap {
-    /// Of a cluster that is about to be spread: the first shard has all units.
+    /// Returns the map of a cluster that is about to be sharded: the first shard owns all units.
     #[must_use]
     pub fn unspread(replicas: u16) -> ShardMap {
         let first = ShardId::FIRST;
@@ -194,13 +195,13 @@ impl ShardMap {
         ShardMap { replicas, owned, ..ShardMap::default() }
     }
 
-    /// Who has which units, in order.
+    /// Returns the ownership of all ranges, in order.
     #[must_use]
     pub fn owned(&self) -> &[Owned] {
         &self.owned
     }
 
-    /// Who has a unit. (A map without it gives it to the first shard.)
+    /// Returns the ownership of a unit. An unmapped unit belongs to the first shard.
     #[must_use]
     pub fn owner(&self, unit: Unit) -> Owned {
         let at = self.owned.partition_point(|owned| owned.run.last < unit);
@@ -209,13 +210,13 @@ impl ShardMap {
         self.owned.get(at).copied().unwrap_or(nobody)
     }
 
-    /// Whether some units have yet to move.
+    /// Whether any units have yet to migrate.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         self.owned.iter().any(|owned| owned.shard != owned.before)
     }
 
-    /// The shards that have units of a database, or are to get some, or had them.
+    /// Returns the shards that own units of a database, including migration sources and targets.
     #[must_use]
     pub fn shards_of(&self, db: u64) -> BTreeSet<ShardId> {
         let of_db = |owned: &&Owned| match db {
@@ -225,8 +226,8 @@ impl ShardMap {
         self.owned.iter().filter(of_db).flat_map(|owned| [owned.shard, owned.before]).collect()
     }
 
-    /// Divides all units anew among the shards there are: as few as can be change their shard. What has not
-    /// moved yet from an earlier division must be over.
+    /// Reassigns the units evenly among the shards, moving as few as possible. Any earlier
+    /// migration must be complete.
     pub fn divide(&mut self) {
         let Some(count) = u16::try_from(self.shards.len()).ok().filter(|count| *count > 0) else {
             return;
@@ -241,7 +242,7 @@ impl ShardMap {
         for (unit, (shard, before)) in (0..).zip(owners.into_iter().zip(before)) {
             let unit = Unit(unit);
             match self.owned.last_mut() {
-                // A database is a run of its own.
+                // Each of the databases 1 to 15 gets its own range.
                 Some(last)
                     if (last.shard, last.before) == (shard, before)
                         && unit.db() == 0
@@ -254,7 +255,7 @@ impl ShardMap {
         }
     }
 
-    /// Gives each shard its share of `owners`: who has more gives away its last ones.
+    /// Gives each shard an equal share of `owners`. A shard with a surplus gives up its last units.
     fn divide_some(&self, owners: &mut [ShardId], count: u16) {
         let (share, more) = (owners.len() / usize::from(count), owners.len() % usize::from(count));
         let mut wanted: BTreeMap<ShardId, usize> = BTreeMap::new();
@@ -264,7 +265,7 @@ impl ShardMap {
         for owner in owners.iter_mut() {
             match wanted.get_mut(owner) {
                 Some(left) if *left > 0 => *left -= 1,
-                // Marked as to be given away.
+                // Mark for reassignment.
                 _ => *owner = ShardId::NONE,
             }
         }
@@ -280,7 +281,7 @@ impl ShardMap {
         }
     }
 
-    /// Takes note that these units are where they are to be.
+    /// Records that these units have migrated to `shard`.
     pub fn settle(&mut self, run: Run, shard: ShardId) {
         let mut settled = Vec::with_capacity(self.owned.len() + 2);
         for owned in std::mem::take(&mut self.owned) {
@@ -313,7 +314,7 @@ impl ShardMap {
         }
     }
 
-    /// The map as text, a line for each thing it says.
+    /// Encodes the map as text, one record per line.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = format!("{HEAD}\nrevision {}\nreplicas {}\n", self.revision, self.replicas);
@@ -349,10 +350,10 @@ impl ShardMap {
         text
     }
 
-    /// Reads what [`ShardMap::encode`] wrote. Lines that a newer build added are passed over.
+    /// Parses the output of [`ShardMap::encode`], ignoring lines added by newer builds.
     ///
     /// # Errors
-    /// The line that makes no sense.
+    /// The malformed line.
     pub fn decode(text: &str) -> Result<ShardMap, Unreadable> {
         let mut lines = text.lines();
         let head = lines.next().unwrap_or_default();
@@ -458,7 +459,7 @@ mod tests {
         assert_eq!((Unit(5).to_string(), Unit::LAST.to_string()), ("5".into(), "db15".into()));
     }
 
-    /// A mover relies on that to tell a map that is out of date.
+    /// The migrator relies on this to detect a stale map.
     #[test]
     fn units_only_go_to_newer_shards() {
         let (mut map, mut count) = (ShardMap::unspread(3), 0);
@@ -511,7 +512,7 @@ mod tests {
         let owner = |number| map.owner(Unit(number));
         assert_eq!((owner(9).before, owner(10).before), (ShardId(0), ShardId(1)));
         assert_eq!((owner(20).before, owner(21).before), (ShardId(1), ShardId(0)));
-        // Not to be settled by whoever is not to have it.
+        // Only the target shard can complete a migration.
         map.settle(Run::new(30, 40).unwrap(), ShardId(2));
         assert_eq!(map.owner(Unit(35)).before, ShardId(0));
     }

@@ -1,29 +1,31 @@
-//! Questions about artifacts, which any member answers, and their answers.
+//! Artifact requests, which any member serves, and their replies.
 //!
-//! Both travel as the payload of a [`Forward`](super::message::Forward) with the flag
-//! [`ARTIFACTS`](super::forward::ARTIFACTS). A question begins with its kind. Numbers are little-endian.
+//! Both are sent as the payload of a [`Forward`](super::message::Forward) with the flag
+//! [`ARTIFACTS`](super::forward::ARTIFACTS). A request starts with its kind. Integers are
+//! little-endian.
 
 use bytes::Bytes;
 
 use crate::artifact::{Artifact, ArtifactId};
 use crate::ids::ShardId;
 
-/// The most bytes of an artifact in one answer.
+/// Maximum number of artifact bytes in one reply.
 pub const PIECE_BYTES: u64 = 1 << 20;
 
-/// A question to another node.
+/// An artifact request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Have this artifact, and fetch it from me if you lack it: [`Answer::Held`], [`Answer::UnderWay`] or
-    /// [`Answer::Failed`].
+    /// Store this artifact, fetching it from the sender if needed. Replies with [`Answer::Held`],
+    /// [`Answer::UnderWay`] or [`Answer::Failed`].
     Fetch(Artifact),
-    /// Send the piece from this offset on: [`Answer::Piece`] or [`Answer::Failed`].
+    /// Send the chunk at this offset. Replies with [`Answer::Piece`] or [`Answer::Failed`].
     Read(ArtifactId, u64),
-    /// The same, and check the piece against this description first. An older build takes it for [`Question::Read`].
+    /// Like a read, but first verifies the chunk against this descriptor. Older builds treat it as
+    /// [`Question::Read`].
     ReadChecked(Artifact, u64),
-    /// Name the artifacts that you need: [`Answer::Needs`].
+    /// List the artifacts that the node needs. Replies with [`Answer::Needs`].
     Needs {
-        /// Each replica first catches up with all that its shard has acknowledged.
+        /// Each replica first catches up with all acknowledged writes of its shard.
         is_proven: bool,
     },
 }
@@ -33,13 +35,14 @@ pub enum Question {
 pub struct Need {
     /// The artifact.
     pub artifact: Artifact,
-    /// A key in one of the node's pools names it. Else it is still being sealed, or is needed for a backup.
+    /// A key in one of the node's pools references it. Otherwise it is still being sealed, or a
+    /// backup needs it.
     pub has_key: bool,
-    /// The node has its bytes.
+    /// The node stores its contents.
     pub is_held: bool,
 }
 
-/// All that a node needs.
+/// All artifacts that a node needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// The shards for which the list is complete.
@@ -48,23 +51,23 @@ pub struct Needs {
     pub artifacts: Vec<Need>,
 }
 
-/// The answer to a [`Question`].
+/// The reply to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The artifact is on the node's medium.
+    /// The node has stored the artifact.
     Held,
     /// The node is fetching it.
     UnderWay,
-    /// The reason why the node cannot do it.
+    /// The request failed, for this reason.
     Failed(String),
-    /// Bytes of the artifact.
+    /// A chunk of the artifact.
     Piece(Bytes),
     /// The artifacts that the node needs.
     Needs(Needs),
 }
 
 impl Question {
-    /// The question's bytes.
+    /// Encodes the request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -78,7 +81,7 @@ impl Question {
         .into()
     }
 
-    /// Reads them; None if they make no sense.
+    /// Decodes a request. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Question> {
         match bytes.split_first()? {
@@ -99,7 +102,7 @@ impl Question {
 }
 
 impl Answer {
-    /// The answer's kind, which travels as the count, and its bytes.
+    /// Encodes the reply as its kind, which is sent in the `count` field, and its payload.
     #[must_use]
     pub fn encode(self) -> (u32, Bytes) {
         match self {
@@ -119,7 +122,7 @@ impl Answer {
         }
     }
 
-    /// Reads them; None if they make no sense.
+    /// Decodes a reply. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(kind: u32, bytes: Bytes) -> Option<Answer> {
         match kind {

@@ -1,82 +1,94 @@
-//! What the log has found for clients that wait for keys, as the shard's leader tells it to the node that has
-//! the client: payloads of [`Ask::Enqueue`](super::forward::Ask::Enqueue),
-//! [`Ask::Withdraw`](super::forward::Ask::Withdraw) and [`Ask::Deliveries`](super::forward::Ask::Deliveries),
-//! and of their answers.
+//! Deliveries to blocked clients, sent by a shard's leader to the client's node. These are the
+//! payloads of [`Ask::Enqueue`](super::forward::Ask::Enqueue),
+//! [`Ask::Withdraw`](super::forward::Ask::Withdraw) and
+//! [`Ask::Deliveries`](super::forward::Ask::Deliveries), and of their replies.
 //!
 //! ```text
-//! received              place in line          found                   page
-//! bytes  field          bytes  field           bytes  field            bytes  field
-//!  0  8  all up to       0 16  the line         0  1  1 a reply,        0 16  the line; its number is 0
-//!        this log entry 16  8  it stands since        2 elsewhere,            where nobody leads
-//!  8  8  of waits with         this log entry         3 settled ids    16  8  who leads; 0: not known
-//!        lower numbers  24     settled ids,     1     the reply, or    24  8  behind this entry nothing is missing
-//!                              if any                 the operation    32  8  the last entry that this tells of
-//! line                                                                 40     deliveries, one behind the other:
-//!  0  8  its term                                                       0  8  the wait
-//!  8  8  its number                                                     8  8  bytes of what was found
-//!                                                                      16     what was found
+//! acknowledgement    0   8  up to this log index
+//!                    8   8  for wait ids below this one
+//!
+//! wait queue id      0   8  term
+//!                    8   8  number
+//!
+//! queue position     0  16  wait queue id
+//!                   16   8  log index at which the client was enqueued
+//!                   24      the operation with resolved stream ids, if any
+//!
+//! result             0   1  1 reply, 2 keys are on another shard, 3 resolved stream ids
+//!                    1      the reply, or the operation
+//!
+//! page               0  16  wait queue id; its number is 0 if the sender is not the leader
+//!                   16   8  the leader; 0 if unknown
+//!                   24   8  log index after which the page is complete
+//!                   32   8  last log index covered
+//!                   40      deliveries, concatenated:
+//!                            0  8  wait id
+//!                            8  8  length of the result
+//!                           16     the result
 //! ```
-//! Little-endian.
+//! Columns are offset and size in bytes. Integers are little-endian.
 
 use bytes::{Buf, Bytes};
 
 use crate::ids::{LogIndex, NodeId, Term};
 
-/// Which deliveries a node has received: those of waits below `below`, up to the entry `upto`.
+/// A node's cumulative acknowledgement of deliveries: those for wait ids below `below`, up to log
+/// index `upto`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// The last log entry.
+    /// The last acknowledged log index.
     pub upto: LogIndex,
-    /// The first wait that may yet miss something.
+    /// The first wait id that may still be missing a delivery.
     pub below: u64,
 }
 
-/// The line in which clients of a node stand. A leader begins new ones with its term, and with each node that it
-/// had forgotten: who stood in an earlier one stands in none.
+/// Identifies the wait queue of one node's blocked clients. A leader starts new queues in each
+/// term, and for a node whose state it had dropped. Clients of an earlier queue are no longer
+/// enqueued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineId {
-    /// The leader's.
+    /// The leader's term.
     pub term: Term,
-    /// Counts those of the term, from 1.
+    /// Sequence number within the term, from 1.
     pub number: u64,
 }
 
-/// A client's place in line.
+/// A blocked client's registration in a wait queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlaceInLine {
-    /// Where it stands.
+    /// The wait queue.
     pub line: LineId,
-    /// Whatever is found for it comes behind this entry.
+    /// Any delivery for the client comes after this log index.
     pub since: LogIndex,
-    /// Its operation, with ids in the place of each `$`; empty if it had none.
+    /// The client's operation with each `$` resolved to an id; empty if it had none.
     pub op: Bytes,
 }
 
-/// What was found for a client.
+/// The result delivered to a blocked client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     /// The reply to its operation.
     Reply(Bytes),
-    /// Another shard has its keys by now.
+    /// Its keys have migrated to another shard.
     Elsewhere,
-    /// Nothing yet. But `$` means these ids from here on: the operation that has them.
+    /// No result yet. Carries the operation with each `$` resolved to an id, for use from now on.
     Ids(Bytes),
 }
 
 impl Received {
-    /// How many bytes it has.
+    /// Encoded size.
     pub const BYTES: usize = 16;
 
-    /// All there is.
+    /// Acknowledges everything.
     pub const ALL: Received = Received { upto: LogIndex(u64::MAX), below: u64::MAX };
 
-    /// Whether what entry `index` found for `wait` is among it.
+    /// Whether the delivery of entry `index` to `wait` is acknowledged.
     #[must_use]
     pub fn covers(&self, wait: u64, index: LogIndex) -> bool {
         wait < self.below && index <= self.upto
     }
 
-    /// Its bytes.
+    /// Encodes the acknowledgement.
     #[must_use]
     pub fn encode(&self) -> [u8; Received::BYTES] {
         let mut bytes = [0; Received::BYTES];
@@ -85,7 +97,7 @@ impl Received {
         bytes
     }
 
-    /// Takes it from the front; None where there is too little.
+    /// Consumes an acknowledgement from the front of `rest`. Returns `None` if it is too short.
     #[must_use]
     pub fn take(rest: &mut Bytes) -> Option<Received> {
         Some(Received { upto: LogIndex(take_u64(rest)?), below: take_u64(rest)? })
@@ -93,7 +105,7 @@ impl Received {
 }
 
 impl LineId {
-    /// Its bytes.
+    /// Encodes the id.
     #[must_use]
     pub fn encode(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
@@ -102,7 +114,7 @@ impl LineId {
         bytes
     }
 
-    /// Takes it from the front; None where there is too little.
+    /// Consumes an id from the front of `rest`. Returns `None` if it is too short.
     #[must_use]
     pub fn take(rest: &mut Bytes) -> Option<LineId> {
         Some(LineId { term: Term(take_u64(rest)?), number: take_u64(rest)? })
@@ -110,7 +122,7 @@ impl LineId {
 }
 
 impl PlaceInLine {
-    /// Its bytes.
+    /// Encodes the position.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(24 + self.op.len());
@@ -120,7 +132,7 @@ impl PlaceInLine {
         out.into()
     }
 
-    /// Reads it; None where it makes no sense.
+    /// Decodes a position. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<PlaceInLine> {
         let line = LineId::take(&mut bytes)?;
@@ -129,7 +141,7 @@ impl PlaceInLine {
 }
 
 impl Found {
-    /// How many bytes it holds.
+    /// Returns the payload size in bytes.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         match self {
@@ -138,7 +150,7 @@ impl Found {
         }
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded result.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (kind, bytes) = match self {
             Found::Reply(reply) => (1, &reply[..]),
@@ -149,7 +161,7 @@ impl Found {
         out.extend_from_slice(bytes);
     }
 
-    /// Reads it; None where it makes no sense.
+    /// Decodes a result. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<Found> {
         let kind = *bytes.first()?;
@@ -163,23 +175,23 @@ impl Found {
     }
 }
 
-/// What a node is told at once.
+/// A batch of deliveries for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The line in which the node's clients stand; its number is 0 where the one that tells does not lead.
+    /// The wait queue of the node's clients. Its number is 0 if the sender is not the leader.
     pub line: LineId,
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The log entry behind which nothing is missing.
+    /// The log index after which the page is complete.
     pub since: LogIndex,
-    /// The last entry that it tells of.
+    /// The last log index covered.
     pub upto: LogIndex,
-    /// What was found, by the waits, in the order of the log.
+    /// Wait ids and their results, in log order.
     pub deliveries: Vec<(u64, Found)>,
 }
 
 impl Page {
-    /// Its bytes.
+    /// Encodes the page.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = self.line.encode().to_vec();
@@ -195,7 +207,7 @@ impl Page {
         out.into()
     }
 
-    /// Reads it; None where it makes no sense.
+    /// Decodes a page. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(mut bytes: Bytes) -> Option<Page> {
         let rest = &mut bytes;
@@ -233,7 +245,7 @@ mod tests {
         Page { line, leader: Some(NodeId(4)), since, upto, deliveries }
     }
 
-    /// These bytes are what nodes of other builds send and read.
+    /// Pins the wire format, which other builds depend on.
     #[test]
     fn all_read_back_and_lie_as_the_table_says() {
         let bytes = page().encode();

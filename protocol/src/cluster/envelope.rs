@@ -1,17 +1,17 @@
-//! The header before every message between nodes. It can be judged by itself, before anything of
-//! the message is read: lengths it claims are within limits, and its own checksum holds.
+//! The header of every node-to-node message. It can be validated before the body is read: it has
+//! its own checksum, and its lengths must be within limits.
 //!
 //! ```text
 //! bytes       field
 //!  0      4   magic "CRNP"
-//!  4      2   version of the wire
-//!  6      1   kind: what follows; bit 7 set in replies
+//!  4      2   protocol version
+//!  6      1   message kind; bit 7 set in replies
 //!  7      1   reserved
-//!  8      8   features this message needs its reader to know, a bit each
-//! 16     16   cluster id; zeros: of no cluster yet
+//!  8      8   feature bits that the receiver must support
+//! 16     16   cluster id; zeros: no cluster yet
 //! 32      8   from: node id
-//! 40      8   to: node id; zero: whoever is there
-//! 48      8   request id: the reply repeats it
+//! 40      8   to: node id; zero: any node
+//! 48      8   request id, echoed in the reply
 //! 56      4   shard; all ones: none
 //! 60      4   head_len
 //! 64      4   payload_len
@@ -20,8 +20,8 @@
 //! 84      4   crc32 of bytes 0..84
 //! 88
 //! ```
-//! Little-endian; reserved bytes are zero and are refused otherwise. Magic, version and their
-//! places never change, so that any two builds can tell each other apart.
+//! Little-endian; nonzero reserved bytes are rejected. The magic and the version field never change
+//! position, so any two builds can identify each other's version.
 
 use std::fmt;
 
@@ -29,10 +29,10 @@ use crate::ids::{ClusterId, NodeId, ShardId};
 
 /// The first bytes of every message.
 pub const MAGIC: [u8; 4] = *b"CRNP";
-/// The version of the wire that this build speaks.
+/// This build's protocol version.
 pub const VERSION: u16 = 1;
-/// The features that this build knows, a bit each. A sender sets those without which the message
-/// would be misread, and only towards peers whose Hello names them.
+/// The feature bits that this build supports. A sender sets those needed to read a message
+/// correctly, and only for peers whose Hello advertises them.
 pub const FEATURES: u64 = ENGINE_2
     | TELLS_CLIENT_ADDRESS
     | CARRIES_MESSAGES
@@ -41,29 +41,30 @@ pub const FEATURES: u64 = ENGINE_2
     | ENGINE_4
     | ENGINE_5
     | TELLS_READ_INDEX;
-/// The engine applies entries of version 2. A leader proposes none before every member says so.
+/// The engine can apply entries of version 2. A leader proposes none until every member advertises
+/// this.
 pub const ENGINE_2: u64 = 1;
-/// The same of version 3.
+/// The engine can apply entries of version 3.
 pub const ENGINE_3: u64 = 64;
-/// The same of version 4.
+/// The engine can apply entries of version 4.
 pub const ENGINE_4: u64 = 128;
-/// The same of version 5.
+/// The engine can apply entries of version 5.
 pub const ENGINE_5: u64 = 2048;
-/// The node knows [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and [`Ask::Uses`](super::forward::Ask::Uses).
+/// The node supports [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and
+/// [`Ask::Uses`](super::forward::Ask::Uses).
 pub const TELLS_READ_INDEX: u64 = 1024;
-/// A Hello may say behind the peers' address, with a blank between them, where clients reach the
-/// speaker.
+/// A Hello may append the sender's client address to its peer address, after a space.
 pub const TELLS_CLIENT_ADDRESS: u64 = 2;
-/// The node takes [`Kind::Messages`], and a connection of their own for them.
+/// The node accepts [`Kind::Messages`], on a dedicated connection.
 pub const CARRIES_MESSAGES: u64 = 16;
-/// The node knows [`Ask::Enqueue`](super::forward::Ask::Enqueue) and its kin, and answers that say which commands
-/// were not executed ([`NUMBERED`](super::forward::NUMBERED)).
+/// The node supports [`Ask::Enqueue`](super::forward::Ask::Enqueue) and related requests, and
+/// replies that list the unexecuted commands ([`NUMBERED`](super::forward::NUMBERED)).
 pub const KEEPS_DELIVERIES: u64 = 32;
-/// Bytes of the envelope.
+/// Size of an envelope.
 pub const BYTES: usize = 88;
-/// The longest head: a heartbeat of ten thousand groups, an append of forty thousand entries.
+/// Maximum head size: enough for a heartbeat of 10,000 groups or an append of 40,000 entries.
 pub const HEAD_BYTES_MAX: usize = 1 << 20;
-/// The longest payload: the longest log record (8 MiB and its frame) fits, with room.
+/// Maximum payload size: the largest log record (8 MiB plus framing) fits with headroom.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 const REPLY: u8 = 0x80;
@@ -78,7 +79,7 @@ const _: () = {
 
 macro_rules! kinds {
     ($($(#[doc = $doc:literal])+ $name:ident = $number:literal,)+) => {
-        /// What a message is. A request and its reply share the number.
+        /// The message type. A request and its reply share the number.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum Kind { $($(#[doc = $doc])+ $name = $number,)+ }
@@ -95,15 +96,15 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// Who is there: the first message on every connection.
+    /// The handshake: the first message on every connection.
     Hello = 1,
-    /// Nodes that were started together get to know each other.
+    /// Discovery among nodes that were started together.
     Introduce = 2,
-    /// A cluster is born of these nodes.
+    /// Bootstraps a cluster from these nodes.
     Found = 3,
     /// A node asks to become a member.
     Join = 4,
-    /// All groups that two nodes share, at once.
+    /// A combined heartbeat for all Raft groups that two nodes share.
     Heartbeat = 5,
     /// Entries for a follower's log.
     Append = 6,
@@ -111,70 +112,70 @@ kinds! {
     Vote = 7,
     /// A node asks whether it could win a vote.
     PreVote = 8,
-    /// A leader hands over.
+    /// A leadership transfer.
     TransferLeader = 9,
-    /// A snapshot is about to be sent, or to go on.
+    /// Starts or resumes a snapshot transfer.
     SnapshotBegin = 10,
-    /// A piece of it.
+    /// A chunk of a snapshot.
     SnapshotChunk = 11,
-    /// All of it was sent.
+    /// Completes a snapshot transfer.
     SnapshotEnd = 12,
     /// A client's commands, for the shard's leader.
     Forward = 13,
-    /// Up to where a read must have been applied to be linearizable.
+    /// Requests the index that must be applied before a linearizable read.
     ReadIndex = 14,
-    /// What clients publish, and how many subscribe to what.
+    /// Pub/sub messages and subscriber counts.
     Messages = 15,
-    /// Instead of any reply: the request was not accepted.
+    /// A rejection, which may replace any reply.
     Refused = 127,
 }
 
 /// The header of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// What the message is.
+    /// The message type.
     pub kind: Kind,
     /// Whether it answers a request of that kind.
     pub is_reply: bool,
-    /// Features its reader must know.
+    /// Feature bits that the receiver must support.
     pub features: u64,
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// Whom it is for; 0 for whoever is there.
+    /// The recipient; 0 for any node.
     pub to: NodeId,
-    /// Chosen by the one who asks, repeated in the reply.
+    /// Chosen by the requester and echoed in the reply.
     pub request_id: u64,
     /// The shard it concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
-    /// Bytes of the head.
+    /// Head size in bytes.
     pub head_len: u32,
-    /// Bytes of the payload.
+    /// Payload size in bytes.
     pub payload_len: u32,
     /// Checksum of head and payload.
     pub body_crc: u32,
 }
 
-/// Why bytes are not an envelope this build accepts, or do not belong here.
+/// An invalid, unsupported or misaddressed envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvelopeError {
-    /// Fewer bytes than an envelope has.
+    /// The input is shorter than an envelope.
     Short {
-        /// How many there were.
+        /// The input's length.
         found: usize,
     },
-    /// Something else than a node of Cairn is speaking.
+    /// The sender is not a Cairn node.
     Magic {
         /// Its first bytes.
         found: [u8; 4],
     },
-    /// Another version of the wire.
+    /// A different protocol version.
     Version {
-        /// The sender's.
+        /// The sender's version.
         found: u16,
     },
-    /// The header was damaged on its way.
+    /// The header was corrupted in transit.
     HeaderCrc,
     /// Features this build does not know.
     Features {
@@ -188,37 +189,37 @@ pub enum EnvelopeError {
     },
     /// Reserved bytes are set.
     Reserved,
-    /// The head is longer than any may be.
+    /// The head exceeds its size limit.
     HeadLen {
-        /// What was claimed.
+        /// The declared size.
         claimed: u32,
     },
-    /// The payload is longer than any may be.
+    /// The payload exceeds its size limit.
     PayloadLen {
-        /// What was claimed.
+        /// The declared size.
         claimed: u32,
     },
-    /// Head or payload were damaged on their way.
+    /// The head or payload was corrupted in transit.
     BodyCrc,
     /// From a node of another cluster.
     Cluster {
-        /// The sender's.
+        /// The sender's cluster.
         found: ClusterId,
-        /// Ours.
+        /// This node's cluster.
         wanted: ClusterId,
     },
-    /// The sender claims another id than its certificate names.
+    /// The sender's id does not match its certificate.
     From {
-        /// What it claims.
+        /// The id in the envelope.
         found: NodeId,
-        /// Whom the certificate names.
+        /// The id in the certificate.
         wanted: NodeId,
     },
     /// Meant for another node.
     To {
-        /// Whom it is for.
+        /// The intended recipient.
         found: NodeId,
-        /// Who we are.
+        /// This node.
         wanted: NodeId,
     },
 }
@@ -271,7 +272,7 @@ impl fmt::Display for EnvelopeError {
 impl std::error::Error for EnvelopeError {}
 
 impl Envelope {
-    /// The bytes of the table above.
+    /// Encodes the envelope.
     #[must_use]
     pub fn encode(&self) -> [u8; BYTES] {
         let mut bytes = [0; BYTES];
@@ -293,11 +294,11 @@ impl Envelope {
         bytes
     }
 
-    /// Reads what [`Envelope::encode`] wrote. What lies behind it is not looked at.
+    /// Decodes the output of [`Envelope::encode`], ignoring trailing bytes.
     ///
     /// # Errors
-    /// Anything else, by its name; the version before the checksum, since another version may lay
-    /// out the rest differently.
+    /// The check that failed. The version is checked before the checksum, since another version may
+    /// have a different layout.
     pub fn decode(bytes: &[u8]) -> Result<Envelope, EnvelopeError> {
         let short = EnvelopeError::Short { found: bytes.len() };
         let bytes: &[u8; BYTES] = bytes.first_chunk().ok_or(short)?;
@@ -330,15 +331,16 @@ impl Envelope {
         Ok(())
     }
 
-    /// Bytes that follow the envelope.
+    /// Returns the size of the head and payload, in bytes.
     #[must_use]
     pub fn body_len(&self) -> usize {
         self.head_len as usize + self.payload_len as usize
     }
 
-    /// Whether the message belongs here: `cluster` and `me` are the reader's, `from` is the node
-    /// that the connection proved. A node of no cluster yet may only introduce itself; a
-    /// refusal may come from any cluster, or nobody would learn that he asked in the wrong one.
+    /// Validates the addressing. `cluster` and `me` identify the receiver, and `from` is the
+    /// connection's authenticated peer. A node without a cluster may exchange only bootstrap
+    /// messages. A rejection may come from any cluster, or a node could never learn that it
+    /// contacted the wrong one.
     ///
     /// # Errors
     /// [`EnvelopeError::Cluster`], [`EnvelopeError::From`], [`EnvelopeError::To`].
@@ -365,7 +367,8 @@ impl Envelope {
     }
 }
 
-/// What must hold before any field means anything.
+/// Checks the magic, version, checksum, features and reserved bytes, before any other field is
+/// used.
 fn check_frame(bytes: &[u8; BYTES]) -> Result<(), EnvelopeError> {
     let magic = array_at(bytes, 0);
     if magic != MAGIC {
@@ -388,7 +391,7 @@ fn check_frame(bytes: &[u8; BYTES]) -> Result<(), EnvelopeError> {
     Ok(())
 }
 
-/// Field of `N` bytes; `at` is a constant of the table, so it lies within.
+/// Reads an `N`-byte field. `at` is a constant from the layout, so it is in bounds.
 fn array_at<const N: usize>(bytes: &[u8; BYTES], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);
@@ -423,7 +426,7 @@ mod tests {
         }
     }
 
-    /// The sample with bytes changed and its checksum made to fit.
+    /// Decodes the sample after patching bytes and recomputing its checksum.
     fn changed(at: usize, with: &[u8]) -> Result<Envelope, EnvelopeError> {
         let mut bytes = sample().encode();
         bytes[at..at + with.len()].copy_from_slice(with);

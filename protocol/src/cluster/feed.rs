@@ -1,34 +1,34 @@
-//! What has happened to keys of a shard, as a node tells it to one that has no replica of the shard: the
-//! payload of the answer to [`Ask::Feed`](super::forward::Ask::Feed).
+//! A shard's change feed, for nodes without a replica of the shard: the payload of the reply to
+//! [`Ask::Feed`](super::forward::Ask::Feed).
 //!
 //! ```text
 //! bytes       field
-//!  0      8   the log entry behind which nothing is left out
-//!  8      8   the last entry that this tells of
-//! 16          what has happened, one behind the other:
+//!  0      8   log index after which the page is complete
+//!  8      8   last log index covered
+//! 16          items, concatenated:
 //!
-//!  0      1   what: 1 an event of a key, 2 a key has changed, 3 any key may have changed,
+//!  0      1   kind: 1 keyspace event, 2 a key has changed, 3 any key may have changed,
 //!             4 a script has published to a channel, 5 to a shard channel
-//!  1      4   the kind of event, a bit
-//!  5      8   the log entry that did it
-//! 13      8   1: the key's database; 2: the client that changed it, by its session;
-//!             3: one more than the database, or 0 for all; 4, 5: the tenant, or 0
-//! 21      4   bytes of the name: of the event, the key, the channel
-//! 25      4   bytes behind the name: the event's key, the message; 2: the database (u64), if the node tells it
-//! 29          both
+//!  1      4   event class bit
+//!  5      8   index of the log entry that caused it
+//! 13      8   1: the key's database; 2: the session of the client that changed it;
+//!             3: the database plus one, or 0 for all; 4, 5: the tenant, or 0
+//! 21      4   length of the name: the event, key or channel
+//! 25      4   length of the data: the event's key, or the message; 2: the database (u64), if sent
+//! 29          the name, then the data
 //! ```
-//! Little-endian. It tells of whole entries.
+//! Little-endian. A page always covers whole log entries.
 
 use crate::ids::LogIndex;
 
 const HEADER_BYTES: usize = 29;
 
-/// What has happened.
+/// The kind of a feed item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// An event of a key of this database.
+    /// A keyspace event in this database.
     Event(u64),
-    /// A key has changed, by a client's session; 0: by nobody in particular.
+    /// A key was changed by this client session; 0 if by no particular client.
     Changed(u64),
     /// Any key may have changed: of this database, or of all.
     AllChanged(Option<u64>),
@@ -36,23 +36,23 @@ pub enum What {
     Published(bool, Option<u64>),
 }
 
-/// One thing that has happened.
+/// One item of the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item<'a> {
-    /// What.
+    /// The item's kind.
     pub what: What,
-    /// Its kind, a bit that the engine knows.
+    /// The event class, a bit defined by the engine.
     pub class: u32,
-    /// The log entry that did it.
+    /// The log entry that caused it.
     pub index: LogIndex,
-    /// The name of the event, the key, the channel.
+    /// The event name, key or channel.
     pub name: &'a [u8],
-    /// The event's key, the message.
+    /// The event's key, or the message.
     pub rest: &'a [u8],
 }
 
 impl Item<'_> {
-    /// Appends its bytes.
+    /// Appends the encoded item.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (what, number) = match self.what {
             What::Event(db) => (1, db),
@@ -73,18 +73,18 @@ impl Item<'_> {
     }
 }
 
-/// What an answer tells.
+/// One page of the change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<'a> {
-    /// The log entry behind which nothing is left out.
+    /// The log index after which the page is complete.
     pub since: LogIndex,
-    /// The last entry that it tells of.
+    /// The last log index covered.
     pub upto: LogIndex,
-    /// What has happened, in order.
+    /// The items, in order.
     pub items: Vec<Item<'a>>,
 }
 
-/// The bytes before the items of a page.
+/// Encodes a page's header.
 #[must_use]
 pub fn encode_head(since: LogIndex, upto: LogIndex) -> [u8; 16] {
     let mut head = [0; 16];
@@ -94,7 +94,7 @@ pub fn encode_head(since: LogIndex, upto: LogIndex) -> [u8; 16] {
 }
 
 impl<'a> Page<'a> {
-    /// Reads an answer; None where it makes no sense.
+    /// Decodes a page. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Page<'a>> {
         let mut rest = bytes;
@@ -161,7 +161,7 @@ mod tests {
         bytes
     }
 
-    /// These bytes are what nodes of other builds send and read.
+    /// Pins the wire format, which other builds depend on.
     #[test]
     fn a_page_reads_back_and_lies_as_the_table_says() {
         let bytes = page();

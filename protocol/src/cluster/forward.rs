@@ -1,9 +1,8 @@
-//! What a node asks of the one that leads a shard, for its clients or for an operator: each request by
-//! its name.
+//! Typed requests that a node sends to a shard's leader, on behalf of clients or an operator.
 //!
-//! On the wire every one of them is a [`Forward`], told apart by its flags. Builds that do not know a
-//! flag take the request for a batch without commands, and answer that it is done: where that would
-//! mislead, the answer repeats the flag.
+//! On the wire each is a [`Forward`], distinguished by its flags. A build that does not know a flag
+//! treats the request as an empty batch and reports success. Where that would mislead, a build that
+//! supports the flag echoes it in the reply.
 
 use bytes::Bytes;
 
@@ -12,76 +11,78 @@ use super::message::{Forward, ForwardKind};
 use super::{read_index, several};
 use crate::ids::{LogIndex, NodeId, ShardId};
 
-/// The batch is one transaction, whose replies are wanted one by one.
+/// The batch is one transaction, whose replies are returned individually.
 const ALONE: u32 = 1;
-/// It is proposed only if what its session watches did not change.
+/// The batch is proposed only if the session's watched keys are unchanged.
 const GUARDED: u32 = 2;
 const WATCH: u32 = 4;
 const FORGET: u32 = 8;
 const NEXT_PIECE: u32 = 16;
 const IN_STEP: u32 = 32;
 const KEEP_PIECE: u32 = 64;
-/// The reads do not count as uses of their keys. A build that does not know this counts them.
+/// Reads do not update access metadata. Older builds ignore this flag.
 const NO_TOUCH: u32 = 128;
-/// [`Ask::Remove`], and in the answer of a build that knows it: its payload says why not.
+/// [`Ask::Remove`]. Echoed if supported; the reply's payload is the reason for a failure.
 pub const REMOVE: u32 = 256;
-/// Beside `IN_STEP`: builds that do not know this answer without a proof.
+/// With `IN_STEP`: confirm leadership first. Older builds reply without confirming.
 const PROVEN: u32 = 512;
-/// [`Ask::Report`], and in the answer of a build that knows it.
+/// [`Ask::Report`]. Echoed if supported.
 pub const REPORT: u32 = 1 << 16;
-/// [`Ask::ReadIndex`], and in its answer. Sent only to nodes that know it.
+/// [`Ask::ReadIndex`]. Sent only to nodes that support it, and echoed.
 pub const READ_INDEX: u32 = 1 << 17;
-/// [`Ask::Uses`]. Sent only to nodes that know it.
+/// [`Ask::Uses`]. Sent only to nodes that support it.
 const USES: u32 = 1 << 18;
 /// [`Ask::Users`].
 const USERS: u32 = 1 << 19;
 
-/// [`Ask::Wait`] and [`Ask::StillWait`], and in the answer of a build that knows them. One that does not
-/// executes the operation as it would any, and keeps no line.
+/// [`Ask::Wait`] and [`Ask::StillWait`]. Echoed if supported. Older builds execute the operation
+/// normally and keep no wait queue.
 pub const WAIT: u32 = 1 << 20;
-/// [`Ask::Leave`], and in the answer of a build that knows it.
+/// [`Ask::Leave`]. Echoed if supported.
 pub const LEAVE: u32 = 1 << 21;
 
-/// [`Ask::Standing`], and in the answer of a build that knows it.
+/// [`Ask::Standing`]. Echoed if supported.
 pub const STANDING: u32 = 1 << 22;
-/// [`Ask::Order`], and in the answer of a build that knows it.
+/// [`Ask::Order`]. Echoed if supported.
 pub const ORDER: u32 = 1 << 23;
 
-/// [`Ask::Backup`], and in the answer of a build that knows it.
+/// [`Ask::Backup`]. Echoed if supported.
 pub const BACKUP: u32 = 1 << 24;
 
-/// [`Ask::Feed`], and in the answer of a build that knows it.
+/// [`Ask::Feed`]. Echoed if supported.
 pub const FEED: u32 = 1 << 25;
 
-/// [`Ask::Several`], and in the answer of a build that knows it.
+/// [`Ask::Several`]. Echoed if supported.
 pub const SEVERAL: u32 = 1 << 26;
 
-/// [`Ask::Enqueue`] and [`Ask::Withdraw`], and in their answers. Sent only to nodes that know it.
+/// [`Ask::Enqueue`] and [`Ask::Withdraw`]. Sent only to nodes that support it, and echoed.
 pub const ENQUEUE: u32 = 1 << 27;
-/// [`Ask::Deliveries`], and in its answer. Sent only to nodes that know it.
+/// [`Ask::Deliveries`]. Sent only to nodes that support it, and echoed.
 pub const DELIVERIES: u32 = 1 << 28;
 
-/// [`Ask::Artifacts`], and in the answer of a build that knows it.
+/// [`Ask::Artifacts`]. Echoed if supported.
 pub const ARTIFACTS: u32 = 1 << 29;
 
-/// [`Ask::Stuck`], and in the answer of a build that knows it.
+/// [`Ask::Stuck`]. Echoed if supported.
 pub const STUCK: u32 = 1 << 30;
 
-/// [`Ask::Recency`], and in the answer of a build that knows it.
+/// [`Ask::Recency`]. Echoed if supported.
 pub const RECENCY: u32 = 1 << 31;
 
-/// In an answer: the transaction was not proposed.
+/// Reply flag: the transaction was aborted without being proposed.
 pub const BROKEN: u32 = 1;
-/// In an answer: it is the first piece, and the ticket for the next stands before it.
+/// Reply flag: the payload is the first chunk, preceded by the ticket for fetching the next.
 pub const MORE: u32 = 2;
-/// In an answer: another shard has the keys of some of the commands, and those were not executed.
+/// Reply flag: some commands were not executed, because another shard owns their keys.
 pub const ELSEWHERE: u32 = 4;
-/// Beside `ELSEWHERE`: the payload begins with how many these are (u32), and their numbers from 0 (u32 each). Only
-/// for nodes whose Hello has [`KEEPS_DELIVERIES`](super::envelope::KEEPS_DELIVERIES).
+/// With `ELSEWHERE`: the payload starts with the count of those commands (u32) and their zero-based
+/// indexes (u32 each). Only for nodes whose Hello has
+/// [`KEEPS_DELIVERIES`](super::envelope::KEEPS_DELIVERIES).
 pub const NUMBERED: u32 = 8;
-/// In an answer: the batch was refused before the log, so the replies say nothing of an earlier attempt.
+/// Reply flag: the batch was rejected before it was logged, so the outcome of an earlier attempt is
+/// still unknown.
 pub const UNLOGGED: u32 = 16;
-/// In an answer to a tenant's commands: its count is the microseconds that they took.
+/// Reply flag for a tenant's commands: `count` is their execution time in microseconds.
 pub const TIMED: u32 = 128;
 
 /// Commands of a client, to be executed in order.
@@ -91,37 +92,38 @@ pub struct Commands {
     pub kind: ForwardKind,
     /// The client's connection.
     pub session: u64,
-    /// Which RESP the replies are to be in: 2 or 3.
+    /// RESP version of the replies: 2 or 3.
     pub resp: u8,
-    /// They are one transaction, whose replies are wanted one by one.
+    /// The commands are one transaction, whose replies are returned individually.
     pub is_alone: bool,
-    /// They are executed only if what the session watches did not change.
+    /// Execute only if the session's watched keys are unchanged.
     pub is_guarded: bool,
-    /// Whether reads count as uses of their keys.
+    /// Whether reads update their keys' access metadata.
     pub touches: bool,
-    /// How many there are.
+    /// Number of commands.
     pub count: u32,
     /// Their encoded steps.
     pub steps: Bytes,
 }
 
-/// What is done with a backup of a shard's pool.
+/// A step in streaming a backup of a shard's pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupStep {
-    /// It is begun.
+    /// Start the backup.
     Begin = 1,
-    /// Its next bytes are taken.
+    /// Fetch the next chunk.
     Next = 2,
-    /// It goes on later.
+    /// Keep the backup alive.
     Keep = 3,
-    /// It is over.
+    /// Finish the backup.
     End = 4,
-    /// It is begun for a replica that cannot apply an entry. The id begins with an index that the pool must reach.
+    /// Start a backup for a replica that cannot apply an entry. The id starts with a log index that
+    /// the pool must have reached.
     BeginBehind = 5,
 }
 
 impl BackupStep {
-    /// That of a number; what makes no sense ends it.
+    /// Decodes a step. An unknown number ends the backup.
     fn of(number: u64) -> BackupStep {
         match number {
             1 => BackupStep::Begin,
@@ -133,136 +135,142 @@ impl BackupStep {
     }
 }
 
-/// A request of another node.
+/// A request from another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// Execute commands.
     Commands(Commands),
-    /// Execute what several clients ask, each for itself. The answer tells what came of each
-    /// ([`several`]), once all are answered.
+    /// Execute several clients' batches independently. The reply has each outcome ([`several`]),
+    /// and is sent once all are done.
     Several(Vec<Commands>),
-    /// Tell the state that reads of these shards must see, whichever shard the message is for ([`read_index`]).
+    /// Return the read index of these shards, regardless of the envelope's shard ([`read_index`]).
     ReadIndex(Vec<ShardId>),
-    /// Count these keys as used: a follower has read them. `node/engine/src/observe/recency/table.rs` has the form.
+    /// Record accesses to keys that a follower has read. The format is in
+    /// `node/engine/src/observe/recency/table.rs`.
     Uses(Bytes),
-    /// Answer once the node goes by the users as they are now, whoever leads.
+    /// Reply once the node enforces the current ACL users. Served by any node.
     Users {
-        /// How often they were changed.
+        /// The users' change counter.
         changes: u64,
     },
-    /// Remember that a client watches keys.
+    /// Register a client's watched keys.
     Watch {
         /// The client's connection.
         session: u64,
         /// WATCH commands, encoded (`crate::op`).
         keys: Bytes,
-        /// It watches no others.
+        /// The client watches no other keys.
         is_first: bool,
     },
-    /// A client is gone, or watches nothing any more.
+    /// Clear a client's watches, after it disconnects or unwatches.
     Forget {
         /// The client's connection.
         session: u64,
     },
-    /// The next piece of a long answer.
+    /// Fetch the next chunk of a large reply.
     NextPiece {
-        /// Its name.
+        /// The reply's ticket.
         ticket: u64,
     },
-    /// The next piece of a long answer will be asked for, if late.
+    /// Keep a large reply alive: its next chunk will be fetched later.
     KeepPiece {
-        /// Its name.
+        /// The reply's ticket.
         ticket: u64,
     },
-    /// How many other members have an entry. The answer's payload is made by [`encode_in_step`].
+    /// Return how many other members have replicated an entry. The reply's payload comes from
+    /// [`encode_in_step`].
     InStep {
-        /// Which one; None for the last that is applied.
+        /// The entry; `None` for the last applied one.
         upto: Option<LogIndex>,
-        /// The node asked is to prove first that it leads: nobody may have acknowledged anything
-        /// behind what it says.
+        /// The receiver must first confirm its leadership, so that no later entry can have been
+        /// acknowledged elsewhere.
         is_proven: bool,
     },
-    /// Take a member out of the group.
+    /// Remove a member from the group.
     Remove {
-        /// Which one.
+        /// The member to remove.
         node: NodeId,
     },
-    /// How the node is, whoever leads.
+    /// Return the node's status. Served by any node.
     Report,
-    /// What the node can hold and holds, and which shards it leads.
+    /// Return the node's capacity and usage, and the shards that it leads.
     Standing,
-    /// Change how the data lie over the nodes, as an operator wants it: the text of the order. The answer counts
-    /// 1 when it was refused, and says why; else what comes of it.
+    /// Run an operator's resharding or placement command, given as text. The reply has `count` 1
+    /// and the reason if it was rejected, and otherwise the result.
     Order(Bytes),
-    /// Answer a [`Question`](super::artifacts::Question) about artifacts, whoever leads.
+    /// Serve an encoded [`Question`](super::artifacts::Question). Served by any node.
     Artifacts(Bytes),
-    /// Whether the replica fails at the operation in this place of the log, or has got past it, whoever leads. The
-    /// answer counts which it is, and its payload is the last entry applied.
+    /// Return whether the replica fails to apply the operation at this log position, or is past it.
+    /// Served by any replica. The reply's `count` says which, and its payload is the last applied
+    /// entry.
     Stuck(Bytes),
-    /// Tell which keys were used, and when: one piece of the leader's record. The answer's payload is the leader's
-    /// time (u64), the place to go on from or 0 (u64), and the marks of `node/engine/src/observe/recency/table.rs`.
+    /// Return a chunk of the leader's access metadata. The reply's payload is the leader's time
+    /// (u64), the next cursor or 0 (u64), and the records of
+    /// `node/engine/src/observe/recency/table.rs`.
     Recency {
-        /// Earlier uses are known.
+        /// The requester already knows the accesses before this time.
         since_ms: u64,
-        /// The place in the record; 0 begins.
+        /// The cursor; 0 to start.
         from: u64,
     },
-    /// Hand out a backup of the pool, whoever leads: one step of it. The answer counts 1 with the next bytes, and
-    /// 0 without any.
+    /// Perform one step of a pool backup. Served by any replica. The reply has `count` 1 with the
+    /// next chunk, or 0 without data.
     Backup {
         /// The backup's id, 16 bytes.
         id: [u8; 16],
-        /// What is to be done.
+        /// The step to perform.
         step: BackupStep,
     },
-    /// Tell what happens to keys: the answer is a [`Page`](super::feed::Page), as soon as there is something, and
-    /// after a moment anyway. It counts 1 where it begins with what comes next, whatever was asked for. A replica that does not lead takes note of what is to be told, for when it does.
+    /// Long-poll the change feed: the reply is a [`Page`](super::feed::Page), sent when there are
+    /// items or after a short timeout. Its `count` is 1 if it starts at the current position
+    /// instead of the requested one. A follower records the subscription, in case it becomes
+    /// leader.
     Feed {
-        /// Which kinds of events, by the engine's bits.
+        /// The event classes, as the engine's bit mask.
         classes: u32,
-        /// The asking node knows all up to this entry; None: it begins with what comes next.
+        /// The last entry that the requester has seen; `None` starts at the current position.
         upto: Option<LogIndex>,
     },
-    /// Execute one operation for a client, whose session is the number of its wait, and again when there may be
-    /// something for it. The answer counts 1 with what was [`Found`](super::deliveries::Found), or 0 with the
-    /// client's [`PlaceInLine`](super::deliveries::PlaceInLine) in line.
+    /// Execute a blocked client's operation, and retry it whenever it may succeed. The session is
+    /// the wait id. The reply has `count` 1 with a [`Found`](super::deliveries::Found), or 0 with
+    /// the client's [`PlaceInLine`](super::deliveries::PlaceInLine).
     Enqueue(Commands, Received),
-    /// A client waits no longer, or its node does not know what became of it. The answer counts 1 with what was
-    /// found for it, 0 if nothing was and nothing will be, and 2 where nobody can know any more.
+    /// Cancel a wait, or resolve one whose outcome is unknown. The reply has `count` 1 with the
+    /// delivery, 0 if there was and will be none, and 2 if that can no longer be determined.
     Withdraw {
-        /// The number of its wait.
+        /// The wait id.
         wait: u64,
-        /// Nothing was found for it up to this entry.
+        /// There was no delivery for it up to this entry.
         since: LogIndex,
     },
-    /// Tell what was found for clients of the asking node: the answer is a [`Page`](super::deliveries::Page), as
-    /// soon as there is something, and after a moment anyway.
+    /// Long-poll the deliveries for the requester's clients: the reply is a
+    /// [`Page`](super::deliveries::Page), sent when there are any or after a short timeout.
     Deliveries {
-        /// The number of one of its waits.
+        /// The id of any of the requester's waits.
         wait: u64,
-        /// It has these.
+        /// The deliveries already received.
         received: Received,
-        /// The last line that it was told of: it is told of another at once.
+        /// The last wait queue id that the requester saw. A change is reported immediately.
         line: LineId,
     },
-    /// The same as [`Ask::Enqueue`] from a build that does not know that. The answer counts one reply, or none:
-    /// then the client stands in line, and its node hears from the log what it gets.
+    /// The legacy form of [`Ask::Enqueue`]. The reply has `count` 1 with the result, or 0 if the
+    /// client was enqueued; its node then learns the result from the log.
     Wait(Commands),
-    /// Clients of the asking node still stand in line. The answer counts the list that they are in: another
-    /// than before means that they were forgotten in between.
+    /// Keepalive for the requester's blocked clients. The reply's `count` identifies their list; a
+    /// change means that they were dropped in between.
     StillWait {
-        /// The number of one of these waits.
+        /// The id of any of these waits.
         session: u64,
     },
-    /// A client waits no longer. The answer's payload is the index up to which the log has all that was
-    /// agreed on for it.
+    /// Cancel a legacy wait. The reply's payload is a log index that covers everything committed
+    /// for it.
     Leave {
-        /// The number of its wait, which stood for its connection when it began.
+        /// The wait id, which was sent as the session when the wait began.
         session: u64,
     },
 }
 
-/// An index as payload; None has none.
+/// Encodes an optional log index as a payload, empty for `None`.
 fn index_bytes(index: Option<LogIndex>) -> Bytes {
     index.map_or(Bytes::new(), |index| index.0.to_le_bytes().to_vec().into())
 }
@@ -280,7 +288,8 @@ pub fn encode_in_step(upto: LogIndex, voters: &[NodeId]) -> Bytes {
     numbers.flat_map(u64::to_le_bytes).collect()
 }
 
-/// The voters in that payload. Only a proven answer names them, and none of a released build.
+/// Decodes the voters from that payload. They are present only after a leadership check, and never
+/// from released builds.
 #[must_use]
 pub fn decode_voters(payload: &[u8]) -> Option<Vec<NodeId>> {
     let voters = payload.as_chunks().0.get(1..).filter(|voters| !voters.is_empty())?;
@@ -418,7 +427,7 @@ impl From<Forward> for Ask {
                 from: payload.first_chunk().copied().map_or(0, u64::from_le_bytes),
             },
             () if has(ORDER) => Ask::Order(payload),
-            // One that makes no sense asks for nothing, and gets as many answers.
+            // A malformed list is treated as empty, and gets no outcomes.
             () if has(SEVERAL) => {
                 Ask::Several(several::decode_commands(&payload).unwrap_or_default())
             }
@@ -430,7 +439,7 @@ impl From<Forward> for Ask {
             () if has(KEEP_PIECE) => Ask::KeepPiece { ticket: session },
             () if has(REMOVE) => Ask::Remove { node: NodeId(session) },
             () if has(IN_STEP) => Ask::InStep { upto: index_of(&payload), is_proven: has(PROVEN) },
-            // Higher bits than these mean nothing.
+            // The high bits are unused.
             () if has(FEED) => Ask::Feed { classes: session as u32, upto: index_of(&payload) },
             () if has(WATCH) => Ask::Watch { session, keys: payload, is_first: has(FORGET) },
             () if has(FORGET) => Ask::Forget { session },
@@ -471,7 +480,7 @@ mod tests {
         assert_eq!(decode_voters(&index_bytes(Some(upto))), None);
     }
 
-    /// The flags are those that nodes of earlier builds send and know.
+    /// Pins the flag values, which earlier builds depend on.
     #[test]
     fn every_request_travels_under_the_flags_it_always_had() {
         let commands = Commands {

@@ -1,9 +1,8 @@
-//! The messages between nodes, as plain structures: what consensus means by them is `node::raft`'s
-//! business, how they become bytes is [`super::wire`]'s.
+//! Node-to-node messages as plain structs. `node::raft` gives them their consensus semantics, and
+//! [`super::wire`] encodes them.
 //!
-//! Fields of type [`Bytes`] are payload: they lie raw behind the head and are handed on without a
-//! copy. An [`Entry`] keeps its payload beside its id here, and travels as its id in the head and
-//! its bytes in the payload.
+//! Fields of type [`Bytes`] are payload: they follow the head unencoded and are passed on
+//! zero-copy. An [`Entry`] is sent with its id in the head and its bytes in the payload.
 
 use bytes::Bytes;
 
@@ -11,7 +10,7 @@ use super::envelope::Kind;
 use crate::checksum::Summed;
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
-/// A vote: which term, for whom, and whether a majority gave it theirs.
+/// A Raft vote: the term, the candidate, and whether a majority granted it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     /// The term.
@@ -31,29 +30,29 @@ pub struct LogId {
     pub index: LogIndex,
 }
 
-/// What an entry of the log holds.
+/// The type of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// Nothing: a new leader's first.
+    /// A no-op, which a new leader appends first.
     Blank,
     /// Operations (`crate::op`).
     Operations,
-    /// Who is in the group.
+    /// A membership change.
     Membership,
 }
 
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it stands.
+    /// The entry's term and index.
     pub id: LogId,
-    /// What it holds.
+    /// The entry's type.
     pub kind: EntryKind,
-    /// Its bytes, as the log keeps them.
+    /// The bytes as stored in the log.
     pub payload: Summed,
 }
 
-/// A node and where it is reached.
+/// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its id.
@@ -62,105 +61,108 @@ pub struct Member {
     pub address: String,
 }
 
-/// The first words of a connection, and the answer to them.
+/// The handshake message, used for both request and reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Who speaks.
+    /// The sender.
     pub node: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// The least and the greatest version of the wire it speaks.
+    /// The minimum and maximum supported protocol versions.
     pub versions: (u16, u16),
-    /// The features it knows, a bit each.
+    /// The supported feature bits.
     pub features: u64,
-    /// The boot of its machine, or zeros.
+    /// The boot id of the sender's machine, or zeros.
     pub boot_id: [u8; 16],
-    /// What the connection is for: a number of the transport's; 0 in the answer.
+    /// The connection class, defined by the transport; 0 in the reply.
     pub class: u8,
-    /// Where the speaker says it is reached, HOST:PORT; may be empty. Behind a blank, where clients are
-    /// to reach it, for peers that know [`TELLS_CLIENT_ADDRESS`](super::envelope::TELLS_CLIENT_ADDRESS).
+    /// The sender's advertised peer address, HOST:PORT; may be empty. Followed by a space and its
+    /// client address for peers that support
+    /// [`TELLS_CLIENT_ADDRESS`](super::envelope::TELLS_CLIENT_ADDRESS).
     pub address: String,
 }
 
 impl Hello {
-    /// Where peers reach the speaker; may be empty.
+    /// Returns the sender's peer address, which may be empty.
     pub fn peer_address(&self) -> &str {
         self.address.split_once(' ').map_or(&self.address, |(peers, _)| peers)
     }
 
-    /// Where clients reach the speaker, if it says so.
+    /// Returns the sender's client address, if it advertised one.
     pub fn client_address(&self) -> Option<&str> {
         self.address.split_once(' ').map(|(_, clients)| clients)
     }
 }
 
-/// What a node that was started with `--join` tells of itself, and the answer.
+/// The discovery message of a node started with `--join`, used for both request and reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduce {
-    /// The speaker.
+    /// The sender.
     pub member: Member,
-    /// How many nodes it waits for before a cluster is born (`--expect`).
+    /// Number of nodes required to bootstrap a cluster (`--expect`).
     pub expect: u32,
-    /// How many shards it was told to make.
+    /// The configured number of shards.
     pub shards: u32,
     /// The cluster it belongs to, or none.
     pub cluster: ClusterId,
-    /// Whom it has met so far, itself included.
+    /// The nodes discovered so far, including the sender.
     pub met: Vec<Member>,
 }
 
-/// A cluster is to be born, its founder says, or a node that has agreed asks the founder.
+/// A proposal to bootstrap a cluster. Sent by the founding node, or back to it as a query by a node
+/// that has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its id.
+    /// The new cluster's id.
     pub cluster: ClusterId,
-    /// How many shards it has.
+    /// Number of shards.
     pub shards: u32,
-    /// Its first members.
+    /// The initial members.
     pub members: Vec<Member>,
 }
 
-/// Whether the one who was asked is a first member of that cluster, if it is born.
+/// The reply to a bootstrap proposal: whether the receiver accepts being an initial member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Founded {
-    /// The cluster it belongs to, or has agreed to: another one, or none, if it refuses.
+    /// The cluster that the receiver belongs to or has accepted. Another id, or none, is a
+    /// rejection.
     pub cluster: ClusterId,
 }
 
 /// A node asks to become a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// Who.
+    /// The joining node.
     pub member: Member,
-    /// Bytes it offers (`--memory`).
+    /// Its capacity in bytes (`--memory`).
     pub capacity_bytes: u64,
-    /// Where it stands, for placement; may be empty.
+    /// Its zone, for replica placement; may be empty.
     pub zone: String,
-    /// Whether it has kept that it belongs to the cluster: only then is it taken in. A node that has
-    /// not, and whose id is a member's, has lost what that member had.
+    /// Whether the node has persisted that it belongs to the cluster, which admission requires. A
+    /// node that has not, but has a member's id, has lost that member's state.
     pub kept: bool,
 }
 
-/// What becomes of a request to join.
+/// The reply to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Joined {
     /// It is a member now.
     Accepted {
-        /// Of this cluster.
+        /// The cluster's id.
         cluster: ClusterId,
-        /// With these.
+        /// The cluster's members.
         members: Vec<Member>,
     },
-    /// Another node decides that.
+    /// The request must go to the leader.
     Elsewhere {
         /// The leader, if one is known.
         leader: Option<Member>,
     },
-    /// Refused: a member has that id, and who asks has lost what that one had.
+    /// Rejected: the id belongs to a member, and the requester has lost that member's state.
     Lost,
 }
 
-/// One group's part of a heartbeat: what an append without entries says.
+/// One group's part of a heartbeat, equivalent to an empty AppendEntries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
     /// The group.
@@ -169,18 +171,18 @@ pub struct Beat {
     pub vote: Vote,
     /// The entry that the follower is known to have, if any.
     pub prev: Option<LogId>,
-    /// What is committed.
+    /// The last committed entry.
     pub commit: Option<LogId>,
 }
 
-/// What a leader tells another node of all groups that it leads and the other follows.
+/// A combined heartbeat for all groups that the sender leads and the receiver follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Counts heartbeats of this pair.
+    /// Sequence number, per pair of nodes.
     pub sequence: u64,
-    /// The sender's wall clock, so that a leader far off its peers can tell.
+    /// The sender's wall clock, for detecting clock skew.
     pub now_ms: u64,
-    /// A group each.
+    /// One heartbeat per group.
     pub groups: Vec<Beat>,
 }
 
@@ -189,18 +191,18 @@ pub struct Heartbeat {
 pub struct BeatAnswer {
     /// The group.
     pub shard: ShardId,
-    /// What its member here says; None: this node has no member of that group.
+    /// The local replica's reply; `None` if this node has no replica of the group.
     pub outcome: Option<AppendReply>,
 }
 
 /// The answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// The heartbeat's.
+    /// The heartbeat's sequence number.
     pub sequence: u64,
-    /// The answerer's wall clock.
+    /// The responder's wall clock.
     pub now_ms: u64,
-    /// As many as were asked, in that order.
+    /// One reply per group, in request order.
     pub groups: Vec<BeatAnswer>,
 }
 
@@ -209,97 +211,96 @@ pub struct HeartbeatReply {
 pub struct AppendEntries {
     /// The leader's vote.
     pub vote: Vote,
-    /// The entry before the first; None: the first of the log.
+    /// The entry that precedes `entries`; `None` at the start of the log.
     pub prev: Option<LogId>,
-    /// What is committed.
+    /// The last committed entry.
     pub commit: Option<LogId>,
     /// The entries, in order; together within
     /// [`PAYLOAD_BYTES_MAX`](super::envelope::PAYLOAD_BYTES_MAX).
     pub entries: Vec<Entry>,
 }
 
-/// What a follower says to entries.
+/// A follower's reply to AppendEntries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendReply {
-    /// All are in its log, durably.
+    /// All entries were appended durably.
     Success,
-    /// Those up to this one are.
+    /// The entries up to this one were appended.
     Partial(Option<LogId>),
-    /// The entry before the first is not in its log.
+    /// The follower's log does not contain the preceding entry.
     Conflict,
     /// It has seen a later term.
     HigherVote(Vote),
 }
 
-/// A candidate's request, for a vote or for the promise of one.
+/// A RequestVote or PreVote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteRequest {
-    /// What it wants.
+    /// The requested vote.
     pub vote: Vote,
     /// The last entry of its log.
     pub last: Option<LogId>,
-    /// Whether the leader told it to: a lease that was granted does not stand against it.
+    /// Whether this is a leadership transfer, which overrides the leader's lease.
     pub leadership_transfer: bool,
 }
 
-/// The answer.
+/// The reply to a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteReply {
-    /// The answerer's vote afterwards.
+    /// The responder's vote after handling the request.
     pub vote: Vote,
-    /// Whether the candidate has it.
+    /// Whether the vote was granted.
     pub granted: bool,
-    /// The last entry of the answerer's log.
+    /// The last entry of the responder's log.
     pub last: Option<LogId>,
 }
 
-/// A leader hands over.
+/// A leadership transfer request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferLeader {
     /// The leader's vote.
     pub from: Vote,
-    /// To whom.
+    /// The successor.
     pub to: NodeId,
-    /// What the successor must have in its log.
+    /// The entry that the successor's log must contain.
     pub last: Option<LogId>,
 }
 
-/// Whether the successor begins.
+/// The successor's reply to a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferReply {
     /// It campaigns.
     Accepted,
     /// It has seen another vote.
     VoteChanged {
-        /// The one the leader named.
+        /// The vote in the request.
         expected: Vote,
-        /// Its own.
+        /// The successor's vote.
         actual: Vote,
     },
     /// Its log has not caught up.
     LogNotFlushed {
-        /// What the leader named.
+        /// The entry required by the request.
         expected: Option<LogId>,
-        /// What it has.
+        /// The successor's last entry.
         actual: Option<LogId>,
     },
 }
 
-/// Names one snapshot of one shard: a snapshot that is sent again under the same id goes on where
-/// it stopped.
+/// Identifies a snapshot of a shard. A transfer with the same id resumes where it stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SnapshotId(pub [u8; 16]);
 
-/// A snapshot is about to be sent.
+/// Starts a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotBegin {
-    /// Which.
+    /// The snapshot's id.
     pub id: SnapshotId,
     /// The leader's vote.
     pub vote: Vote,
     /// The last entry it includes.
     pub last: Option<LogId>,
-    /// The last membership it includes, and where that stood.
+    /// The log id of the last membership entry that it includes.
     pub membership_at: Option<LogId>,
     /// Bytes that the receiver must reserve.
     pub reserve_bytes: u64,
@@ -307,14 +308,14 @@ pub struct SnapshotBegin {
     pub head: Bytes,
 }
 
-/// A piece of a snapshot: logical records, whole.
+/// A chunk of a snapshot, made of whole logical records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// Of which.
+    /// The snapshot's id.
     pub id: SnapshotId,
     /// The leader's vote.
     pub vote: Vote,
-    /// Which piece, from 0.
+    /// The chunk's index, from 0.
     pub chunk: u64,
     /// How many records it holds.
     pub records: u32,
@@ -322,29 +323,29 @@ pub struct SnapshotChunk {
     pub payload: Bytes,
 }
 
-/// All of a snapshot was sent: install it.
+/// Completes a snapshot transfer; the receiver installs the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotEnd {
-    /// Which.
+    /// The snapshot's id.
     pub id: SnapshotId,
     /// The leader's vote.
     pub vote: Vote,
-    /// How many pieces it has.
+    /// Total number of chunks.
     pub chunks: u64,
 }
 
-/// How far the receiver of a snapshot is; the answer to begin, chunk and end.
+/// The receiver's progress in a snapshot transfer: the reply to begin, chunk and end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotProgress {
     /// The receiver's vote: a later one than the sender's ends the transfer.
     pub vote: Vote,
-    /// The piece that it wants next.
+    /// The next chunk expected.
     pub next_chunk: u64,
     /// Whether the snapshot is installed.
     pub installed: bool,
 }
 
-/// What a forwarded batch asks for.
+/// Whether a forwarded batch writes or only reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForwardKind {
     /// Operations for the log.
@@ -356,15 +357,15 @@ pub enum ForwardKind {
 /// Commands of a client, for the shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
-    /// What is asked.
+    /// Whether the batch writes.
     pub kind: ForwardKind,
-    /// The client's connection, a number of the forwarding node's; 0 where none is needed.
+    /// The client connection's id on the forwarding node; 0 if not needed.
     pub session: u64,
-    /// Counts the session's batches.
+    /// The batch's sequence number within the session.
     pub sequence: u64,
-    /// Which RESP the replies are to be in: 2 or 3.
+    /// RESP version of the replies: 2 or 3.
     pub resp: u8,
-    /// Bits that the forwarding layer gives a meaning.
+    /// Flags defined by the forwarding layer.
     pub flags: u32,
     /// How many commands the payload holds.
     pub count: u32,
@@ -372,85 +373,87 @@ pub struct Forward {
     pub payload: Bytes,
 }
 
-/// What became of forwarded commands.
+/// The outcome of forwarded commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarded {
     /// They were executed.
     Done {
         /// How many replies the payload holds.
         count: u32,
-        /// Bits that the forwarding layer gives a meaning.
+        /// Flags defined by the forwarding layer.
         flags: u32,
         /// The replies in RESP, ready for the client.
         payload: Bytes,
     },
-    /// Nothing of it happened: this node does not lead the shard.
+    /// Nothing was executed: this node is not the shard's leader.
     NotLeader {
-        /// Who does, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
 }
 
-/// Asks up to where a read must have been applied; the envelope names the shard.
+/// Requests the read index of the shard in the envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexRequest;
 
-/// Up to where a read must have been applied.
+/// The reply to a read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadIndex {
-    /// Up to here.
+    /// The entry that must be applied before reading.
     At(Option<LogId>),
-    /// Ask the leader.
+    /// This node is not the leader.
     NotLeader {
-        /// Who that is, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
 }
 
-/// The next bytes of what a node tells another about publish and subscribe
-/// ([`pubsub`](super::pubsub)). They may end anywhere in an item.
+/// A chunk of the [`pubsub`](super::pubsub) stream between two nodes. It may end in the middle of
+/// an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Messages {
-    /// Which stream they are of: a new one begins whenever some of the last may be lost.
+    /// The stream id. A new stream starts whenever data may have been lost.
     pub stream: u64,
-    /// Counts the messages of the stream; 0 begins it.
+    /// Sequence number within the stream, from 0.
     pub sequence: u64,
     /// The bytes.
     pub payload: Bytes,
 }
 
-/// The answer.
+/// Acknowledges a chunk of the pub/sub stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessagesTaken {
-    /// Whether all before them had come too. If not, they were dropped: a new stream is to begin.
+    /// Whether the chunk arrived in sequence. If not, it was dropped, and the sender must start a
+    /// new stream.
     pub in_step: bool,
 }
 
 /// Why a node did not accept a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusedCode {
-    /// Another version of the wire, or a feature it does not know.
+    /// An unsupported protocol version or feature.
     Version,
     /// Another cluster.
     Cluster,
-    /// Not the node it claims to be, or not meant for this one.
+    /// The sender or recipient id is wrong.
     Identity,
-    /// Bytes that are no message.
+    /// The message is malformed.
     Malformed,
-    /// Too much at once.
+    /// The node is overloaded.
     Busy,
-    /// Not a message for this node at this time: no such shard, no member, being stopped.
+    /// The node cannot serve the request now: it lacks the shard, is not a member, or is shutting
+    /// down.
     Unavailable,
-    /// It failed at it.
+    /// Processing the request failed.
     Failed,
 }
 
-/// Instead of a reply.
+/// A rejection, sent instead of a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Why, for programs.
+    /// The machine-readable reason.
     pub code: RefusedCode,
-    /// Why, for people.
+    /// The human-readable reason.
     pub text: String,
 }
 
@@ -458,11 +461,11 @@ macro_rules! messages {
     ($(#[$doc:meta])* $name:ident { $($variant:ident($body:ty),)+ }) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq)]
-        #[allow(missing_docs)] // Each is named as its kind and documented there and at its body.
+        #[allow(missing_docs)] // Variants are documented at their kind and their body type.
         pub enum $name { $($variant($body),)+ }
 
         impl $name {
-            /// The kind, as the envelope says it.
+            /// Returns the message type for the envelope.
             #[must_use]
             pub fn kind(&self) -> Kind {
                 match self { $(Self::$variant(_) => Kind::$variant,)+ }
@@ -472,7 +475,7 @@ macro_rules! messages {
 }
 
 messages! {
-    /// What one node asks of another.
+    /// A request from one node to another.
     Request {
         Hello(Hello),
         Introduce(Introduce),
@@ -493,7 +496,7 @@ messages! {
 }
 
 messages! {
-    /// What comes back: under the request's kind, or [`Refused`].
+    /// A reply of the same kind as its request, or [`Refused`].
     Reply {
         Hello(Hello),
         Introduce(Introduce),

@@ -1,12 +1,12 @@
-//! What nodes say to each other: one message is an [`envelope`] (a checked header of fixed size),
-//! a head (the message's fields, in the codec that [`wire`] alone names) and a raw payload that is
-//! never re-encoded: the bytes a leader's log holds are the bytes its follower's log will hold.
+//! The node-to-node protocol. A message is an [`envelope`] (a fixed-size, checksummed header), a
+//! head (the message's fields, encoded by [`wire`]) and a raw payload. The payload is never
+//! re-encoded, so a follower's log holds the same bytes as the leader's.
 //!
 //! ```text
 //! | envelope, 88 bytes | head, head_len bytes | payload, payload_len bytes |
 //! ```
 //!
-//! Knows nothing of connections, certificates or time: that is the transport's.
+//! Connections, certificates and timeouts belong to the transport.
 
 pub mod artifacts;
 pub mod deliveries;

@@ -1,46 +1,48 @@
-//! What nodes tell each other about publish and subscribe: items, one behind the other.
+//! The pub/sub stream between nodes: a sequence of items.
 //!
 //! ```text
 //! bytes       field
-//!  0      1   what: 1 message to a channel, 2 message to a shard channel,
-//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel; 8 more for a tenant's
-//!  1      4   bytes of the name
-//!  5      4   bytes of the message; or how many clients subscribe
-//!  9      4   the tenant's number, if it is a tenant's
-//!             the name, the message
+//!  0      1   kind: 1 message to a channel, 2 message to a shard channel,
+//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel; plus 8 for a tenant
+//!  1      4   length of the name
+//!  5      4   length of the message, or the subscriber count
+//!  9      4   the tenant's number, only for a tenant
+//!             the name, then the message
 //! ```
-//! Little-endian. Items are cut into messages between nodes anywhere, so they may be of any length.
+//! Little-endian. The stream is chunked at arbitrary offsets, so an item may exceed the size of a
+//! node-to-node message.
 
 use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The longest name or message: as long as an argument of a command.
+/// Maximum size of a name or message, the same as for a command argument.
 const PART_BYTES_MAX: usize = 512 << 20;
 const HEADER_BYTES: usize = 9;
-/// No build that lacks tenants is a member of a cluster that has some.
+/// Marks a tenant's item. Builds without tenant support are never members of a cluster that has
+/// tenants.
 const OF_TENANT: u8 = 8;
 
-/// What clients subscribe to.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// A channel.
     Channel,
-    /// All channels that match.
+    /// A channel pattern.
     Pattern,
     /// A shard channel, which patterns do not match.
     ShardChannel,
 }
 
 impl Subject {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Subject; 3] = [Subject::Channel, Subject::Pattern, Subject::ShardChannel];
 }
 
 /// A channel that a message is published to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Channel<'a> {
-    /// The tenant that has it; None for the channels of all other users.
+    /// The owning tenant; `None` for the channels of all other users.
     pub tenant: Option<u64>,
     /// It is a shard channel.
     pub is_sharded: bool,
@@ -48,10 +50,10 @@ pub struct Channel<'a> {
     pub name: &'a [u8],
 }
 
-/// Something that a node tells another.
+/// An item of the pub/sub stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// Somebody has published a message.
+    /// A published message.
     Message {
         /// The tenant that has the channel.
         tenant: Option<u64>,
@@ -62,26 +64,26 @@ pub enum Item {
         /// The message.
         payload: Bytes,
     },
-    /// So many clients of the node subscribe to something now.
+    /// The sender's current subscriber count for a channel or pattern.
     Subscribers {
         /// Their tenant.
         tenant: Option<u64>,
-        /// To what.
+        /// The kind of subscription.
         subject: Subject,
-        /// Its name.
+        /// The channel or pattern.
         name: Bytes,
-        /// How many; 0: nobody any more.
+        /// Number of subscribers, possibly 0.
         count: u32,
     },
 }
 
-/// The bytes of [`Item::Message`].
+/// Encodes an [`Item::Message`].
 #[must_use]
 pub fn encode_message(channel: Channel<'_>, payload: &[u8]) -> Bytes {
     encode(1 + u8::from(channel.is_sharded), channel.tenant, channel.name, payload.len(), payload)
 }
 
-/// The bytes of [`Item::Subscribers`].
+/// Encodes an [`Item::Subscribers`].
 #[must_use]
 pub fn encode_subscribers(
     tenant: Option<u64>,
@@ -92,7 +94,8 @@ pub fn encode_subscribers(
     encode(3 + subject as u8, tenant, name, count, &[])
 }
 
-/// Names and messages are arguments of commands, and clients are some thousands: all numbers fit.
+/// The casts cannot truncate: lengths are those of command arguments, and clients number in the
+/// thousands.
 fn encode(what: u8, tenant: Option<u64>, name: &[u8], second: usize, payload: &[u8]) -> Bytes {
     let mut bytes =
         Vec::with_capacity(HEADER_BYTES + size_of::<u32>() + name.len() + payload.len());
@@ -105,7 +108,7 @@ fn encode(what: u8, tenant: Option<u64>, name: &[u8], second: usize, payload: &[
     bytes.into()
 }
 
-/// Bytes that are no items.
+/// The pub/sub stream is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -117,22 +120,22 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// Reads items from bytes as they come.
+/// An incremental decoder of the pub/sub stream.
 #[derive(Debug, Default)]
 pub struct Items {
     held: BytesMut,
 }
 
 impl Items {
-    /// Takes the next bytes.
+    /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.held.extend_from_slice(bytes);
     }
 
-    /// The next item; None while it is not complete.
+    /// Returns the next item, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// [`Malformed`]: nothing behind it can be read either.
+    /// [`Malformed`]: the rest of the stream is unreadable too.
     pub fn next_item(&mut self) -> Result<Option<Item>, Malformed> {
         let Some(header) = self.held.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let word = |at: usize| {

@@ -1,22 +1,22 @@
-//! The payloads of [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and of its answer.
+//! The payloads of [`Ask::ReadIndex`](super::forward::Ask::ReadIndex) and its reply.
 //!
-//! The question lists shards (u32 each). The answer has term, index and time for each (u64 each), or zeros where the
-//! node cannot tell. All are little-endian.
+//! The request lists shards (u32 each). The reply has the term, index and time for each (u64 each),
+//! or zeros if the node cannot provide them. All are little-endian.
 
 use bytes::Bytes;
 
 use super::message::LogId;
 use crate::ids::{LogIndex, ShardId, Term};
 
-/// A question names no more shards than this. A cluster has fewer.
+/// Maximum number of shards per request, more than any cluster has.
 const SHARDS_MAX: usize = 4096;
 
-/// The state of a shard's leader at one moment between a question and its answer.
+/// The state of a shard's leader at some point between the request and the reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// The last entry that it had applied, which is of its own term.
+    /// The leader's last applied entry, which is from its own term.
     pub applied: LogId,
-    /// Its time, by which keys expire.
+    /// The leader's time, used for key expiry.
     pub now_ms: u64,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn decode_shards(payload: &[u8]) -> Vec<ShardId> {
     numbers.map(|bytes| ShardId(u32::from_le_bytes(*bytes))).collect()
 }
 
-/// The answers, in the order of the question.
+/// Encodes the read indexes, in request order.
 #[must_use]
 pub fn encode_answers(answers: &[Option<ReadIndex>]) -> Bytes {
     let words = answers.iter().flat_map(|answer| {
@@ -39,7 +39,7 @@ pub fn encode_answers(answers: &[Option<ReadIndex>]) -> Bytes {
     words.flat_map(u64::to_le_bytes).collect()
 }
 
-/// Reads those of them that are whole.
+/// Decodes the read indexes, ignoring a truncated last one.
 pub fn decode_answers(payload: &[u8]) -> impl Iterator<Item = Option<ReadIndex>> {
     payload.as_chunks::<8>().0.as_chunks::<3>().0.iter().map(|words| {
         let [term, index, now_ms] = words.map(u64::from_le_bytes);
@@ -52,7 +52,7 @@ pub fn decode_answers(payload: &[u8]) -> impl Iterator<Item = Option<ReadIndex>>
 mod tests {
     use super::*;
 
-    /// These bytes are what nodes of other builds send and read.
+    /// Pins the wire format, which other builds depend on.
     #[test]
     fn questions_and_answers_read_back() {
         assert_eq!(encode_shards(&[ShardId(1), ShardId(258)])[..], [1, 0, 0, 0, 2, 1, 0, 0]);

@@ -1,18 +1,18 @@
-//! What several clients of a node ask of one leader at the same moment, in one message, and what came of
-//! each: the payloads of [`Ask::Several`](super::forward::Ask::Several) and of its answer.
+//! Several clients' batches for one leader, coalesced into one message, and their outcomes: the
+//! payloads of [`Ask::Several`](super::forward::Ask::Several) and its reply.
 //!
 //! ```text
-//! commands                                     what came of them
-//! bytes       field                            bytes       field
-//!  0      1   0 they only read, 1 they write    0      1   0 executed, 1 another node leads, 2 refused
-//!  1      1   RESP of the replies, 2 or 3       1      4   executed: flags; refused: the code
-//!  2      4   flags                             5      8   executed: how many replies; another: its id, or 0
-//!  6      8   the client's connection          13      4   bytes of the payload
-//! 14      4   how many commands                17          payload
-//! 18      4   bytes of the payload
+//! batch                                   outcome
+//! bytes       field                       bytes       field
+//!  0      1   0 read-only, 1 writes        0      1   0 executed, 1 not the leader, 2 rejected
+//!  1      1   RESP version, 2 or 3         1      4   executed: flags; rejected: the code
+//!  2      4   flags                        5      8   executed: reply count; 1: leader id, or 0
+//!  6      8   client session              13      4   payload length
+//! 14      4   command count               17          payload
+//! 18      4   payload length
 //! 22          payload
 //! ```
-//! One behind the other, little-endian.
+//! Records are concatenated. Integers are little-endian.
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ use crate::ids::NodeId;
 const COMMANDS_BYTES: usize = 22;
 const OUTCOME_BYTES: usize = 17;
 
-/// By their numbers.
+/// Indexed by wire value.
 const CODES: [RefusedCode; 7] = [
     RefusedCode::Version,
     RefusedCode::Cluster,
@@ -34,10 +34,10 @@ const CODES: [RefusedCode; 7] = [
     RefusedCode::Failed,
 ];
 
-/// What came of one client's commands.
+/// The outcome of one client's batch.
 pub type Outcome = Result<Forwarded, Refused>;
 
-/// The commands of several clients as payload.
+/// Encodes several clients' batches as one payload.
 #[must_use]
 pub fn encode_commands(all: Vec<Commands>) -> Bytes {
     let len = all.iter().map(|commands| COMMANDS_BYTES + commands.steps.len()).sum();
@@ -54,7 +54,7 @@ pub fn encode_commands(all: Vec<Commands>) -> Bytes {
     out.into()
 }
 
-/// Reads that; None where it makes no sense.
+/// Decodes the batches. Returns `None` if they are malformed.
 #[must_use]
 pub fn decode_commands(payload: &Bytes) -> Option<Vec<Commands>> {
     let (mut rest, mut all) = (payload.clone(), Vec::new());
@@ -64,7 +64,7 @@ pub fn decode_commands(payload: &Bytes) -> Option<Vec<Commands>> {
         let kind = if kind == 0 { ForwardKind::Read } else { ForwardKind::Write };
         let (flags, session) = (u32_at(&head, 2)?, u64_at(&head, 6)?);
         let (count, len) = (u32_at(&head, 14)?, u32_at(&head, 18)?);
-        // Nested lists would take a frame of the stack each.
+        // Reject nested lists, which would recurse without bound.
         let payload = take(&mut rest, len as usize).filter(|_| flags & SEVERAL == 0)?;
         let forward = Forward { kind, session, sequence: 0, resp, flags, count, payload };
         match Ask::from(forward) {
@@ -75,7 +75,7 @@ pub fn decode_commands(payload: &Bytes) -> Option<Vec<Commands>> {
     Some(all)
 }
 
-/// What came of each client's commands as payload.
+/// Encodes the batches' outcomes as one payload.
 #[must_use]
 pub fn encode_outcomes(all: &[Outcome]) -> Bytes {
     let mut out = Vec::new();
@@ -100,7 +100,7 @@ pub fn encode_outcomes(all: &[Outcome]) -> Bytes {
     out.into()
 }
 
-/// Reads that; None where it makes no sense.
+/// Decodes the outcomes. Returns `None` if they are malformed.
 #[must_use]
 pub fn decode_outcomes(payload: &Bytes) -> Option<Vec<Outcome>> {
     let (mut rest, mut all) = (payload.clone(), Vec::new());
@@ -112,7 +112,7 @@ pub fn decode_outcomes(payload: &Bytes) -> Option<Vec<Outcome>> {
             0 => Ok(Forwarded::Done { count: u32::try_from(number).ok()?, flags: word, payload }),
             1 => Ok(Forwarded::NotLeader { leader: Some(NodeId(number)).filter(|id| id.0 != 0) }),
             2 => {
-                // A newer build may have more of them.
+                // A newer build may define more codes.
                 let code = CODES.get(word as usize).copied().unwrap_or(RefusedCode::Failed);
                 Err(Refused { code, text: String::from_utf8_lossy(&payload).into_owned() })
             }
@@ -123,7 +123,7 @@ pub fn decode_outcomes(payload: &Bytes) -> Option<Vec<Outcome>> {
 }
 
 fn push_payload(out: &mut Vec<u8>, payload: &[u8]) {
-    // A message between nodes holds 16 MiB.
+    // The cast cannot truncate: a message holds at most 16 MiB.
     out.extend_from_slice(&(payload.len() as u32).to_le_bytes());
     out.extend_from_slice(payload);
 }
@@ -154,7 +154,7 @@ mod tests {
         Err(Refused { code, text: text.to_owned() })
     }
 
-    /// These bytes are what nodes of other builds send and read.
+    /// Pins the wire format, which other builds depend on.
     #[test]
     fn they_read_back_and_lie_as_the_table_says() {
         let all =

@@ -1,12 +1,12 @@
-//! How messages become bytes: the only file that names the codec.
+//! Message serialization. This is the only file that depends on the codec.
 //!
-//! bincode 2.0.1 with integers of fixed width, little-endian: a list is its length (u64) and its
-//! elements, an option a byte 0 or 1, an enum its number (u32). bincode is no longer maintained;
-//! the format is small enough that this file could write it by hand, and fixtures pin every byte.
-//! Which fields, in which order, is said here once, by `record!` and `choice!`.
+//! The codec is bincode 2.0.1 with fixed-width little-endian integers: a list is its length (u64)
+//! and its elements, an option starts with a byte 0 or 1, and an enum with its discriminant (u32).
+//! bincode is no longer maintained, but the format is simple enough to implement by hand, and
+//! fixtures pin every byte. `record!` and `choice!` define the fields and their order.
 //!
-//! Nothing is allocated for a length that is merely claimed: lists grow as their elements arrive,
-//! texts are short, payload is a slice of what was received. Bytes left over are an error.
+//! Declared lengths are not trusted for allocation: lists grow as elements are decoded, strings are
+//! short, and payloads are slices of the received buffer. Trailing bytes are an error.
 
 use std::fmt;
 
@@ -23,12 +23,12 @@ use super::message::*;
 use crate::checksum::{LONG_BYTES, Summed};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 
-/// The longest text of a message: an address, a zone, a reason.
+/// Maximum size of a string field, such as an address, zone or reason.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// The longest list of a message.
+/// Maximum number of elements in a list field.
 pub const LIST_LEN_MAX: usize = 1 << 16;
 
-/// Payload shorter than this is copied behind the head: a copy costs less than a piece of its own.
+/// Smaller payloads are copied after the head, which is cheaper than sending a separate buffer.
 const COPY_BYTES_BELOW: usize = 2048;
 
 type Codec = Configuration<LittleEndian, Fixint, Limit<HEAD_BYTES_MAX>>;
@@ -37,34 +37,34 @@ const CODEC: Codec = bincode::config::standard()
     .with_fixed_int_encoding()
     .with_limit::<HEAD_BYTES_MAX>();
 
-/// Why bytes are no message, or a message cannot be bytes.
+/// An error in encoding or decoding a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// The header does not hold.
+    /// The envelope is invalid.
     Envelope(EnvelopeError),
-    /// The fields do not read as those of their kind.
+    /// The head is invalid for its message type.
     Head {
-        /// Of which kind.
+        /// The message type.
         kind: Kind,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
-    /// A request where a reply was due, or the other way round, or of another kind.
+    /// A request instead of a reply, the reverse, or an unexpected message type.
     Unexpected {
-        /// The kind that came.
+        /// The type received.
         kind: Kind,
         /// Whether it was a reply.
         is_reply: bool,
     },
-    /// More than a message may hold: the sender must split it.
+    /// The message exceeds a size limit; the sender must split it.
     TooLong {
         /// The kind.
         kind: Kind,
         /// "head" or "payload".
         part: &'static str,
-        /// Its bytes.
+        /// The part's size in bytes.
         len: usize,
-        /// How many it may have.
+        /// The limit in bytes.
         limit: usize,
     },
 }
@@ -95,23 +95,23 @@ impl From<EnvelopeError> for WireError {
     }
 }
 
-/// What an envelope says beside what the message itself does.
+/// The addressing fields of an envelope, which do not derive from the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// Whom it is for; 0 for whoever is there.
+    /// The recipient; 0 for any node.
     pub to: NodeId,
-    /// Repeated by the reply.
+    /// Echoed in the reply.
     pub request_id: u64,
     /// The shard it concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
 }
 
 impl Stamp {
-    /// The stamp of the answer to a message that came with `envelope`.
+    /// Returns the addressing of the reply to `envelope`.
     #[must_use]
     pub fn answering(envelope: &Envelope, cluster: ClusterId, me: NodeId) -> Self {
         let Envelope { from, request_id, shard, .. } = *envelope;
@@ -119,7 +119,7 @@ impl Stamp {
     }
 }
 
-/// A request's bytes, in pieces to be sent one after the other.
+/// Encodes a request as buffers to be sent in order.
 ///
 /// # Errors
 /// [`WireError::TooLong`].
@@ -129,7 +129,7 @@ pub fn encode_request(stamp: &Stamp, request: &Request) -> Result<Vec<Bytes>, Wi
     out.finish()
 }
 
-/// A reply's bytes, as those of a request.
+/// Encodes a reply as buffers to be sent in order.
 ///
 /// # Errors
 /// [`WireError::TooLong`].
@@ -139,10 +139,10 @@ pub fn encode_reply(stamp: &Stamp, reply: &Reply) -> Result<Vec<Bytes>, WireErro
     out.finish()
 }
 
-/// Reads the request that came with `envelope`; `body` is all that follows it.
+/// Decodes a request. `body` is everything after `envelope`.
 ///
 /// # Errors
-/// What does not hold, by name.
+/// The check that failed.
 pub fn decode_request(envelope: &Envelope, body: Bytes) -> Result<Request, WireError> {
     if envelope.is_reply {
         return Err(unexpected(envelope));
@@ -150,10 +150,10 @@ pub fn decode_request(envelope: &Envelope, body: Bytes) -> Result<Request, WireE
     Request::take_body(envelope, &body)
 }
 
-/// Reads the reply that came with `envelope` to a request of kind `asked`.
+/// Decodes the reply to a request of kind `asked`.
 ///
 /// # Errors
-/// What does not hold, by name.
+/// The check that failed.
 pub fn decode_reply(envelope: &Envelope, asked: Kind, body: Bytes) -> Result<Reply, WireError> {
     if !envelope.is_reply || envelope.kind != asked && envelope.kind != Kind::Refused {
         return Err(unexpected(envelope));
@@ -169,7 +169,7 @@ fn crc_of(head: &[u8], payload: &[Summed]) -> u32 {
     payload.iter().fold(crc32fast::hash(head), |crc, piece| piece.update(crc))
 }
 
-/// A message being encoded: room for the envelope, then the head as it grows.
+/// A message being encoded: space for the envelope, followed by the head.
 struct Out {
     envelope: Envelope,
     bytes: Head,
@@ -214,7 +214,7 @@ impl Out {
         Ok(())
     }
 
-    /// Fills in the envelope and lays the payload behind the head.
+    /// Fills in the envelope and appends the payload.
     fn finish(mut self) -> Result<Vec<Bytes>, WireError> {
         let kind = self.envelope.kind;
         let head = &self.bytes.0[envelope::BYTES..];
@@ -232,7 +232,7 @@ fn checked_len(kind: Kind, part: &'static str, len: usize, limit: usize) -> Resu
     fits.ok_or(WireError::TooLong { kind, part, len, limit })
 }
 
-/// The pieces to send: short ones joined to what stands before them.
+/// Returns the buffers to send, coalescing the small ones.
 fn join_small(head: Vec<u8>, payload: Vec<Summed>) -> Vec<Bytes> {
     let mut pieces = Vec::with_capacity(1 + payload.len().min(16));
     let mut open = head;
@@ -252,7 +252,7 @@ fn join_small(head: Vec<u8>, payload: Vec<Summed>) -> Vec<Bytes> {
     pieces
 }
 
-/// A body from all its bytes, if their length and checksum hold.
+/// Decodes a message body, verifying its length and checksum.
 fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
     if bytes.len() != envelope.body_len() {
         let why = format!("{} bytes follow, {} were announced", bytes.len(), envelope.body_len());
@@ -271,7 +271,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
         Ok(body)
     });
     let crc = match &body {
-        // Long entries were summed as they were taken.
+        // Reuse the checksums of large entries, computed during decoding.
         Ok(body) if bytes.len() >= LONG_BYTES => {
             let mut payload = Vec::new();
             body.gather(&mut payload);
@@ -285,7 +285,7 @@ fn take<T: Field>(envelope: &Envelope, bytes: &Bytes) -> Result<T, WireError> {
     body.map_err(|e| WireError::Head { kind: envelope.kind, why: format!("{e:?}") })
 }
 
-/// Something a head can hold. The payload not yet taken is the decoder's context.
+/// A field of a message head. The decoder's context is the unconsumed payload.
 trait Field: Sized {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError>;
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError>;
@@ -405,7 +405,7 @@ impl<T: Field> Field for Vec<T> {
 
     fn take<D: Decoder<Context = Bytes>>(from: &mut D) -> Result<Self, DecodeError> {
         let len = take_len(from, LIST_LEN_MAX)?;
-        // What is claimed is believed for a few elements; the rest must arrive first.
+        // Trust the declared length only for a small preallocation.
         let mut list = Vec::with_capacity(len.min(64));
         for _ in 0..len {
             list.push(T::take(from)?);
@@ -442,7 +442,7 @@ impl Field for String {
     }
 }
 
-/// Payload: its length in the head, its bytes behind it.
+/// A payload field: the length goes in the head, and the bytes after the head.
 impl Field for Bytes {
     fn put<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         (self.len() as u64).encode(to)

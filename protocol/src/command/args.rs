@@ -1,4 +1,4 @@
-//! A cursor over a command's arguments, with Redis's error for each thing that is missing.
+//! A cursor over a command's arguments, which returns Redis's errors for missing or invalid ones.
 
 pub use crate::number::{parse_f64, parse_i64, parse_u64};
 
@@ -19,13 +19,13 @@ impl<'a> Args<'a> {
         Self { argv, next: from }
     }
 
-    /// How many are left.
+    /// Returns the number of remaining arguments.
     #[must_use]
     pub fn left(&self) -> usize {
         self.argv.len().saturating_sub(self.next)
     }
 
-    /// Whether none is left.
+    /// Whether all arguments have been consumed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.left() == 0
@@ -93,10 +93,10 @@ impl<'a> Args<'a> {
         self.take().ok()
     }
 
-    /// Nothing may be left.
+    /// Checks that all arguments have been consumed.
     ///
     /// # Errors
-    /// Syntax error when something is.
+    /// Syntax error if any remain.
     pub fn expect_end(&self) -> Result<(), WireError> {
         if self.is_empty() { Ok(()) } else { Err(WireError::Syntax) }
     }

@@ -1,11 +1,11 @@
-//! What a blocking command does when there is something for it: an operation that every build knows.
+//! Maps blocking commands to non-blocking operations that every build supports.
 //!
-//! `BLPOP k l 5` is tried as `LMPOP 2 k l LEFT`, and again when one of its keys may hold something, then
-//! for that key alone ([`narrowed`]). Only the operation goes into logs and to other nodes; the reply to
-//! it becomes the command's own ([`Shape`]).
+//! `BLPOP k l 5` is attempted as `LMPOP 2 k l LEFT`. When one of its keys may be ready, it is
+//! retried for that key alone ([`narrowed`]). Only the operation is logged and sent to other nodes;
+//! its reply is converted to the command's format ([`Shape`]).
 //!
-//! XREAD and XREADGROUP wait when they are told to, and are tried as they are: what executes them passes
-//! over BLOCK.
+//! XREAD and XREADGROUP block only with BLOCK. They are attempted unchanged, since the engine
+//! ignores that option.
 
 use std::time::Duration;
 
@@ -16,37 +16,36 @@ use crate::number::{IntText, parse_f64, parse_f64_as_c, parse_i64, parse_u64};
 use crate::op::{OpRef, encode_op};
 use crate::resp::Argv;
 
-/// What a request may have. It lies in memory for as long as its client waits, and in one log record
-/// each time that it is tried.
+/// Maximum size of a blocking request. It stays in memory while the client is blocked, and each
+/// attempt goes into a single log record.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// A blocking command, read.
+/// A parsed blocking command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The operation that is tried, encoded.
+    /// The encoded non-blocking operation to attempt.
     pub op: Vec<u8>,
-    /// How long the client waits for it to find something; None: however long that takes.
+    /// The timeout; `None` blocks indefinitely.
     pub longest: Option<Duration>,
-    /// What becomes of the operation's reply.
+    /// How to convert the operation's reply.
     pub shape: Shape,
 }
 
-/// How the reply to the operation becomes that of the command.
+/// How the operation's reply is converted to the blocking command's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// It is the same.
+    /// Unchanged.
     Same,
-    /// Key and one element, which stand in an array of their own there.
+    /// `[key, [element]]` becomes `[key, element]`.
     KeyAndElement,
-    /// Key, member and score, the last two of which stand in an array of arrays there.
+    /// `[key, [[member, score]]]` becomes `[key, member, score]`.
     KeyAndMember,
 }
 
-/// What a request for the blocking command of `spec` asks for in database `db`. None when the command
-/// never waits.
+/// Parses a blocking request for database `db`. Returns `None` if the request does not block.
 ///
 /// # Errors
-/// Those that Redis finds before it looks at any key; what else is wrong, the operation answers.
+/// Those that Redis reports before it accesses any key. The operation reports the others.
 pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, WireError>> {
     use CommandId::*;
     let bytes = argv.total_bytes();
@@ -75,7 +74,7 @@ pub fn read(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<Result<Attempt, Wire
     })
 }
 
-/// Whether a request for the command of `spec` may wait.
+/// Whether this request may block.
 #[must_use]
 #[inline]
 pub fn may_wait(spec: &Spec, argv: Argv<'_>) -> bool {
@@ -85,7 +84,7 @@ pub fn may_wait(spec: &Spec, argv: Argv<'_>) -> bool {
     }
 }
 
-/// Whether a command is one that waits for new entries of streams.
+/// Whether the command is XREAD or XREADGROUP.
 #[must_use]
 #[inline]
 pub const fn reads_streams(command: CommandId) -> bool {
@@ -98,8 +97,8 @@ fn too_long(bytes: usize) -> WireError {
     ))
 }
 
-/// How long XREAD or XREADGROUP is to wait; the inner None: however long it takes. None when it does not
-/// wait, or for a time that makes no sense, which it answers itself, after what is wrong before that.
+/// Returns the BLOCK timeout of XREAD or XREADGROUP; `Some(None)` blocks indefinitely. Returns
+/// `None` if BLOCK is absent or invalid: the command reports that itself, after any earlier error.
 fn patience(argv: Argv<'_>) -> Option<Option<Duration>> {
     let (_, at) = read_options(argv).find(|(option, _)| *option == "BLOCK")?;
     let millis = parse_i64(argv.get(at + 1)?).and_then(|n| u64::try_from(n).ok())?;
@@ -117,7 +116,7 @@ pub(super) const READ_OPTIONS: &[(&str, u16)] = &[
     ("MAXSIZE", 1),
 ];
 
-/// Those of a request, with their positions, up to the first word that is no option.
+/// Iterates over a request's options and their positions, up to the first non-option.
 pub(super) fn read_options(argv: Argv<'_>) -> impl Iterator<Item = (&'static str, usize)> {
     let mut next = 1;
     std::iter::from_fn(move || {
@@ -147,7 +146,7 @@ fn pop(
 
 /// timeout numkeys key [key ...] end [COUNT count]
 fn pop_several(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, WireError> {
-    // As in Redis, what is wrong with the rest is told first.
+    // As in Redis, errors in the other arguments take precedence.
     let longest = timeout(&argv[1])
         .or_else(|refusal| check_rest(argv.slice_from(2), command).and(Err(refusal)))?;
     let name = command.spec().name.as_bytes();
@@ -155,7 +154,7 @@ fn pop_several(db: u64, argv: Argv<'_>, command: CommandId) -> Result<Attempt, W
     Ok(Attempt { op: encoded(command, db, &words), longest, shape: Shape::Same })
 }
 
-/// What is wrong with the arguments of a command of several keys, from their number on.
+/// Validates the arguments of BLMPOP or BZMPOP, starting at `numkeys`.
 fn check_rest(argv: Argv<'_>, command: CommandId) -> Result<(), WireError> {
     let ends = if command == CommandId::LMPop { ["LEFT", "RIGHT"] } else { ["MIN", "MAX"] };
     let positive =
@@ -202,8 +201,8 @@ fn encoded(command: CommandId, db: u64, words: &[&[u8]]) -> Vec<u8> {
     op
 }
 
-/// How long a client waits that gives so many seconds, to the millisecond above; None for zero.
-/// Source: `getTimeoutFromObjectOrReply` of Redis 7.2.
+/// Parses a timeout in seconds, rounded up to milliseconds; `None` for zero. Source:
+/// `getTimeoutFromObjectOrReply` of Redis 7.2.
 fn timeout(text: &[u8]) -> Result<Option<Duration>, WireError> {
     const MILLIS_MAX: f64 = i64::MAX as f64;
     let seconds = parse_f64(text).or_else(|| beyond_double(text));
@@ -222,11 +221,11 @@ fn timeout(text: &[u8]) -> Result<Option<Duration>, WireError> {
 fn beyond_double(text: &[u8]) -> Option<f64> {
     let is_plain = text.first().is_some_and(|b| !b.is_ascii_whitespace() && *b != 11);
     let value = parse_f64_as_c(text).filter(|_| is_plain && !text.contains(&0))?;
-    // What is nearly zero is no wait for ever.
+    // An underflow to zero must not mean blocking forever.
     Some(if value == 0.0 { f64::MIN_POSITIVE.copysign(value) } else { value })
 }
 
-/// The positions of the keys from which `op` takes: those that its client waits for.
+/// Returns the positions of the keys that `op` blocks on.
 pub fn awaited<'a>(op: &OpRef<'a>) -> impl Iterator<Item = usize> + use<'a> {
     let reads = reads_streams(op.command);
     let found = keys::keys_and_flags(op.command.spec(), op.argv());
@@ -248,7 +247,7 @@ pub fn moved_count(argv: Argv<'_>) -> u64 {
     argv.get(6).and_then(parse_u64).unwrap_or(1)
 }
 
-/// Appends `op` as it is tried for the key at position `at` alone.
+/// Appends `op` restricted to the key at position `at`.
 pub fn narrowed(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
     let (argv, last) = (op.argv(), awaited(op).last().unwrap_or(at));
     if !matches!(op.command, CommandId::LMPop | CommandId::ZMPop) {
@@ -259,14 +258,14 @@ pub fn narrowed(op: &OpRef<'_>, at: usize, out: &mut Vec<u8>) {
     encode_op(out, op.command, op.db, Argv::from(&words[..]));
 }
 
-/// Whether a reply says that there was nothing.
+/// Whether an encoded reply is null.
 #[must_use]
 pub fn is_nothing(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
 impl Shape {
-    /// Appends the command's reply, made of that to its operation.
+    /// Converts the operation's reply to the command's, and appends it.
     pub fn write(self, reply: &[u8], out: &mut Vec<u8>) {
         let (from, to): (&[u8], &[u8]) = match self {
             Shape::Same => (b"", b""),
@@ -282,13 +281,13 @@ impl Shape {
             Some((key, rest)) => {
                 [to, key, rest].iter().for_each(|part| out.extend_from_slice(part))
             }
-            // Nothing, or an error.
+            // Null, or an error.
             None => out.extend_from_slice(reply),
         }
     }
 }
 
-/// How long the bulk string is that `bytes` begin with, all of it.
+/// Returns the encoded length of the bulk string at the start of `bytes`.
 fn bulk_len(bytes: &[u8]) -> Option<usize> {
     let line = memchr::memchr(b'\n', bytes)?;
     let text = bytes.strip_prefix(b"$")?.get(..line.checked_sub(2)?)?;
@@ -397,7 +396,7 @@ mod tests {
         let rows = [
             ("0", Ok(None)),
             ("-0", Ok(None)),
-            // It is a part of a millisecond, which counts as none.
+            // Rounds up to zero milliseconds.
             ("-0.0001", Ok(None)),
             ("0x10", Ok(Some(16_000))),
             ("1e-400", Ok(Some(1))),

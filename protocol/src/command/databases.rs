@@ -1,4 +1,4 @@
-//! The databases that a command names beside the one in which it is executed.
+//! Database arguments: the databases that a command references besides the current one.
 
 use std::ops::Range;
 
@@ -10,10 +10,12 @@ use crate::number::IntText;
 use crate::once::PREFIX_WORDS;
 use crate::resp::Argv;
 
-/// The option of FLUSHDB that a FLUSHALL becomes for a user with a home: it empties the members 0 to 15.
+/// For a user with a home, FLUSHALL is rewritten to FLUSHDB with this option, which empties family
+/// members 0 to 15.
 pub const FAMILY: &[u8] = b"FAMILY";
 
-/// The positions at which databases may stand, and whether they do so only behind the keyword DB.
+/// Returns the positions that may hold a database argument, and whether it must follow the keyword
+/// DB.
 #[inline]
 fn positions(command: CommandId, argv: Argv<'_>) -> (Range<usize>, bool) {
     match command {
@@ -26,7 +28,7 @@ fn positions(command: CommandId, argv: Argv<'_>) -> (Range<usize>, bool) {
     }
 }
 
-/// The arguments that stand for databases, each with its position.
+/// Iterates over the database arguments and their positions.
 fn arguments(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, &[u8])> {
     let (positions, follows_keyword) = positions(command, argv);
     positions.filter_map(move |at| {
@@ -35,13 +37,13 @@ fn arguments(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize,
     })
 }
 
-/// Those that are numbers of databases. The engine refuses all others.
+/// Iterates over the numeric database arguments. The engine rejects all others.
 pub fn named(command: CommandId, argv: Argv<'_>) -> impl Iterator<Item = (usize, u64)> {
     arguments(command, argv)
         .filter_map(|(at, text)| Some((at, database::parse(text, CLASSIC).ok()?)))
 }
 
-/// Those that are names.
+/// Iterates over the database arguments that are names.
 pub fn names(
     command: CommandId,
     argv: Argv<'_>,
@@ -49,7 +51,7 @@ pub fn names(
     arguments(command, argv).filter_map(|(at, text)| Some((at, DatabaseName::parse(text)?)))
 }
 
-/// Whether a command has names that must become numbers before it is executed.
+/// Whether a command has database names that must be resolved before execution.
 #[must_use]
 #[inline]
 pub fn has_names(command: CommandId, argv: Argv<'_>) -> bool {
@@ -58,11 +60,11 @@ pub fn has_names(command: CommandId, argv: Argv<'_>) -> bool {
         && names(command, argv).next().is_some()
 }
 
-/// The words of a command with the numbers that were `found` for its [`names`]. MOVE, COPY and SWAPDB keep an unknown
-/// name, and refuse it as Redis does.
+/// Returns the arguments with their [`names`] replaced by the numbers in `found`. MOVE, COPY and
+/// SWAPDB keep an unknown name, and reject it as Redis does.
 ///
 /// # Errors
-/// The refusal of an unknown name by any other command.
+/// An unknown name in any other command.
 pub fn with_numbers(
     command: CommandId,
     argv: Argv<'_>,
@@ -70,7 +72,7 @@ pub fn with_numbers(
 ) -> Result<Vec<Vec<u8>>, WireError> {
     let mut words: Vec<_> = argv.iter().map(<[u8]>::to_vec).collect();
     for ((at, name), db) in names(command, argv).zip(found) {
-        // A write goes on to its shard, which may have the reply to an earlier attempt.
+        // A write still goes to its shard, which may have the reply to an earlier attempt.
         match db.filter(|db| command != CommandId::Select || database::member(*db) != NO_BRANCH) {
             Some(db) => words[at] = IntText::unsigned(db).as_bytes().to_vec(),
             None if name.branch.is_some() => return Err(NO_SUCH_BRANCH),
@@ -86,7 +88,7 @@ pub(super) fn names_newer(command: CommandId, argv: Argv<'_>) -> bool {
     named(command, argv).any(|(_, db)| database::is_newer(db))
 }
 
-/// The words that the engine has to get for a command of a user with that home; None if they are the client's.
+/// Rewrites the arguments for a user with this home. Returns `None` if they need no change.
 #[must_use]
 pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Vec<u8>>> {
     let is_relative = |(_, db): &(usize, u64)| *db < CLASSIC;
@@ -112,11 +114,12 @@ pub fn from_home(home: u64, command: CommandId, argv: Argv<'_>) -> Option<Vec<Ve
     }
 }
 
-/// How many words of a request stand before its command: three for CAIRN.ONCE, then two or four for CAIRN.IN.
+/// Returns the number of prefix arguments before the command: three for CAIRN.ONCE, then two or
+/// four for CAIRN.IN.
 #[must_use]
 #[inline(always)]
 pub fn prefix_len(argv: Argv<'_>) -> usize {
-    // Libraries send capitals, which are compared at once.
+    // Fast path: client libraries send upper case.
     let is_once = |word: &[u8]| word == b"CAIRN.ONCE" || word.eq_ignore_ascii_case(b"cairn.once");
     match argv.len() > PREFIX_WORDS && is_once(&argv[0]) {
         true => PREFIX_WORDS + database_prefix_len(argv.slice_from(PREFIX_WORDS)),

@@ -15,7 +15,7 @@ use crate::resp::{Argv, Writer};
 /// Answers the request `argv`, whose row is `id`: COMMAND or one of its subcommands.
 ///
 /// # Errors
-/// Syntax errors, and what GETKEYS makes of the request it is given.
+/// Syntax errors, or an invalid request passed to GETKEYS.
 pub fn answer(id: CommandId, argv: Argv<'_>, out: &mut Writer<'_>) -> Result<(), WireError> {
     match id {
         CommandId::CommandCount => out.int(top_level().count() as i64),
@@ -60,7 +60,7 @@ fn row(spec: &'static Spec, out: &mut Writer<'_>) {
     out.array(10);
     out.bulk(spec.name.as_bytes());
     out.int(spec.arity.into());
-    // Redis does not tell which commands those are.
+    // Redis hides this flag.
     let flags = spec.flags.names().filter(|name| *name != "may_replicate");
     names(flags, "", out);
     out.int(first);
@@ -78,7 +78,7 @@ fn row(spec: &'static Spec, out: &mut Writer<'_>) {
     subcommands(spec).for_each(|sub| row(sub, out));
 }
 
-/// A set of status words.
+/// Writes a set of simple strings.
 fn names(names: impl Iterator<Item = &'static str> + Clone, prefix: &str, out: &mut Writer<'_>) {
     out.set(names.clone().count());
     for name in names {
@@ -213,7 +213,7 @@ fn arguments(args: &[Arg], out: &mut Writer<'_>) {
     args.iter().for_each(|arg| argument(arg, out));
 }
 
-/// One argument. Depth is that of the table, not of anything received.
+/// Writes one argument's docs. Recursion is bounded by the table, not by client input.
 fn argument(arg: &Arg, out: &mut Writer<'_>) {
     let flags = [
         (arg.optional, "optional"),
@@ -221,7 +221,7 @@ fn argument(arg: &Arg, out: &mut Writer<'_>) {
         (arg.multiple_token, "multiple_token"),
     ];
     let flags = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name);
-    // Redis 7.2 shows every argument that is not made of others under a name for people.
+    // Redis 7.2 gives every leaf argument a display text.
     let display = if arg.args.is_empty() { arg.name } else { "" };
     let texts = [
         ("display_text", display),
@@ -229,7 +229,7 @@ fn argument(arg: &Arg, out: &mut Writer<'_>) {
         ("since", arg.since),
         ("deprecated_since", arg.deprecated_since),
     ];
-    // A bare word may be the empty one, as in MIGRATE.
+    // A pure token may be empty, as in MIGRATE.
     let is_told = |(name, text): &(&str, &str)| {
         !text.is_empty() || *name == "token" && arg.kind == ArgType::PureToken
     };
@@ -274,7 +274,7 @@ fn list(argv: Argv<'_>, out: &mut Writer<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Which commands a list holds.
+/// A COMMAND LIST filter.
 type Filter<'a> = Box<dyn Fn(&Spec) -> bool + 'a>;
 
 fn filter<'a>(by: &[u8], value: &'a [u8]) -> Result<Filter<'a>, WireError> {
@@ -294,7 +294,7 @@ fn filter<'a>(by: &[u8], value: &'a [u8]) -> Result<Filter<'a>, WireError> {
 /// COMMAND GETKEYS and GETKEYSANDFLAGS of a whole request.
 fn keys(request: Argv<'_>, with_flags: bool, out: &mut Writer<'_>) -> Result<(), WireError> {
     let spec = find(request).ok_or(WireError::Static("ERR Invalid command specified"))?;
-    // A shard channel is routed as a key is, and is none.
+    // A shard channel is routed like a key, but is not one.
     if spec.keys.iter().all(|keys| keys.flags.contains(KeyFlags::NOT_KEY)) {
         return Err(WireError::Static("ERR The command has no key arguments"));
     }
@@ -404,7 +404,7 @@ mod tests {
         assert_eq!(getkeys("mset a b c d"), Ok(vec!["a".to_owned(), "c".to_owned()]));
         assert_eq!(getkeys("object encoding a"), Ok(vec!["a".to_owned()]));
         assert_eq!(getkeys("migrate h 7 k 0 5 copy"), Ok(vec!["k".to_owned()]));
-        // The key is empty where others stand behind KEYS.
+        // With KEYS, the key argument is empty.
         assert_eq!(getkeys("migrate h 7  0 5 keys k"), Ok(vec!["k".to_owned()]));
         assert_eq!(getkeys("migrate h 7  0 5"), Ok(vec![String::new()]));
         assert_eq!(getkeys("msetex 2 a b c d ex 10"), Ok(vec!["a".to_owned(), "c".to_owned()]));

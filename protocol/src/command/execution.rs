@@ -1,27 +1,27 @@
-//! How a command is executed, in columns of the table: who answers it, what space it takes, how long it
-//! may run, which keys it changes, which shards it concerns.
+//! The table's execution columns: which component handles a command, its space usage, its cost, the
+//! keys that it changes and the shards that it involves.
 //!
-//! Where the answer depends on the data the column names a kind, and the engine computes by kind. A new
-//! kind is asked for by the engine's matches, which leave none out.
+//! Where a property depends on the data, the column holds a category that the engine evaluates. The
+//! engine's matches are exhaustive, so each new category must be handled there.
 
-/// Who answers a command.
+/// The component that handles a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnsweredBy {
-    /// The engine, from what is there.
+    /// The engine, as a read.
     Read,
     /// The engine, through the log.
     Write,
-    /// The leader of the shard, which executes scripts and has what they write agreed on.
+    /// The shard's leader, which runs the script and replicates its writes.
     Script,
     /// The server: session, configuration, statistics.
     Server,
-    /// The engine, through the log, by an operation that is tried for it; while that finds nothing the
-    /// client waits ([`blocking`](super::blocking)).
+    /// The engine, through the log, as a non-blocking operation. The client blocks until it
+    /// succeeds ([`blocking`](super::blocking)).
     Attempt,
 }
 
-/// The type of the values that a command works on. Bitmaps and HyperLogLogs are strings, and positions lie in sorted
-/// sets.
+/// The value type that a command operates on. Bitmaps and HyperLogLogs are strings, and geo indexes
+/// are sorted sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // The names are those of TYPE.
 pub enum ValueType {
@@ -38,51 +38,52 @@ pub enum ValueType {
     Suggestions,
 }
 
-/// What space a write takes in the pool, and what it gives back.
+/// How a write allocates or frees pool space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
-    /// None: it is no write.
+    /// None: the command does not write.
     Nothing,
 
-    /// Whole values for its keys, in the place of any others. The handler takes a staged value over without copying it.
+    /// Replaces its keys' values. The handler adopts a staged value without copying it.
     Values,
-    /// An integer in the place of another.
+    /// Replaces one integer with another.
     Number,
-    /// Its arguments, and a copy of one place of its key's value.
+    /// Stores its arguments, and copies one part of the key's value.
     Part,
-    /// The same, in a string up to an offset or a bit that it names.
+    /// Like a partial update, but may extend the string to a given offset or bit.
     Stretched,
-    /// Its key here and in another database.
+    /// Writes its key in this database and in another.
     OtherDatabase,
 
-    /// Elements for a collection, from the second argument on.
+    /// Adds elements to a collection, from the second argument on.
     Elements,
-    /// Elements of the first collection for the second.
+    /// Moves elements from the first collection to the second.
     Moved,
-    /// Other deadlines for fields that a hash has.
+    /// Changes the TTLs of existing hash fields.
     FieldDeadlines,
-    /// Gives back elements anywhere in a collection, as many as it names unless its [`Effort`] says how many.
+    /// Removes elements anywhere in a collection: as many as it lists, unless its [`Effort`] gives
+    /// the count.
     Less,
-    /// The state beside a stream's entries: groups, consumers, and their deliveries.
+    /// Changes a stream's consumer groups, consumers and pending entries.
     Groups,
-    /// The parts of a JSON document that its paths lead to, and the values behind those paths.
+    /// Rewrites the parts of a JSON document that its paths match, with the given values.
     Document,
 
     /// A copy of a key, maybe in another database.
     Copy,
-    /// A value that is made of those of other keys.
+    /// Stores a value computed from other keys.
     Made,
-    /// The value that a payload of DUMP holds, the third argument.
+    /// Stores the value of the DUMP payload in the third argument.
     Restored,
 
     /// The definition of an index, or an alias of one.
     Definition,
-    /// Gives back an index, and some of its keys if an argument says so.
+    /// Frees an index, and optionally some of its keys.
     Index,
-    /// The data that an index keeps for the keys that the command names, from the fourth argument on.
+    /// Stores index data for the keys listed from the fourth argument on.
     Indexed,
 
-    /// Gives back the keys it names, from the first argument on.
+    /// Frees the keys listed from the first argument on.
     Deleted,
     /// Gives back keys under a condition.
     DeletedIf,

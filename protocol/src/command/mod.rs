@@ -1,10 +1,13 @@
-//! The command table and what follows from it.
+//! The command table and the logic derived from it. The engine and the server implement the
+//! commands.
 //!
-//! [`table`] holds one row a command, [`spec`] says what stands in one, and `execution` which of it the
-//! engine and the server go by; [`lookup()`] finds rows by name, [`resolve()`] checks a request against its
-//! row, [`keys`] says which arguments are keys, [`secrets`] which are nobody's business, [`args`] reads
-//! arguments, [`newer`] which forms of writes came later, [`blocking`] says what is tried for a command that may wait, [`describe`] and [`help`] answer COMMAND and HELP. What a command *does* is the engine's and
-//! the server's.
+//! - [`table`] has one row per command. [`spec`] defines the columns, and `execution` those that
+//!   control execution.
+//! - [`lookup()`] finds a row by name, and [`resolve()`] validates a request against it.
+//! - [`args`] parses arguments, [`keys`] finds the keys, and [`secrets`] the arguments to redact.
+//! - [`newer`] detects forms of writes that need a newer engine.
+//! - [`blocking`] maps blocking commands to non-blocking operations.
+//! - [`describe`] and [`help`] implement COMMAND and HELP.
 
 pub mod args;
 pub mod blocking;

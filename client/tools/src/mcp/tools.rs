@@ -28,7 +28,7 @@ pub enum Call {
     Recall {
         /// Plain words, without operators. Leave it out for the newest memories.
         query: Option<String>,
-        /// The most memories to return: 10 unless given, up to 100.
+        /// Maximum number of memories to return: 10 by default, up to 100.
         limit: Option<u32>,
         /// The `next_offset` of the previous result.
         #[serde(default)]
@@ -36,7 +36,7 @@ pub enum Call {
     },
     /// List the stored files with their sizes, sorted by path. They are in the database, not on the local disk.
     ListFiles {
-        /// Only paths that begin so, such as `notes/`.
+        /// Only paths with this prefix, such as `notes/`.
         #[serde(default)]
         prefix: String,
         /// The `next_after` of the previous result.
@@ -47,13 +47,13 @@ pub enum Call {
     ReadFile {
         /// Such as `notes/plan.md`.
         path: String,
-        /// The byte to begin at: the `next_offset` of the previous result.
+        /// The byte offset to start at: the `next_offset` of the previous result.
         #[serde(default)]
         offset: u32,
     },
-    /// Create a stored text file, or replace all of one. Prefer edit_file for a change.
+    /// Create or overwrite a stored text file. Prefer edit_file for a change.
     WriteFile {
-        /// Such as `notes/plan.md`. Folders need not be made.
+        /// Such as `notes/plan.md`. Folders are implicit.
         path: String,
         /// The whole content, up to 256 KiB.
         text: String,
@@ -77,7 +77,8 @@ pub enum Call {
         /// A memory's id, a file's path, or the name of a snapshot or a branch.
         name: String,
     },
-    /// Keep all memories and files as they are now, to compare with or roll back to. Nothing is copied.
+    /// Take a snapshot of all memories and files, to compare with or roll back to. Nothing is
+    /// copied.
     Snapshot {
         /// A name that no other snapshot has.
         name: String,
@@ -87,7 +88,7 @@ pub enum Call {
     Branch {
         /// Letters, digits and `_-.`, such as `try-2`.
         name: String,
-        /// Begin with this snapshot instead of the present.
+        /// Branch from this snapshot instead of the current state.
         snapshot: Option<String>,
     },
     /// List the snapshots and branches, the newest first.
@@ -113,8 +114,9 @@ pub enum Call {
         /// The side whose whole file is taken in a conflict.
         prefer: Option<Side>,
     },
-    /// Put all memories and files back as a snapshot has them. This also undoes the later changes of other agents, so
-    /// compare first. `undo` in the result names a snapshot of the state before, if one could be kept.
+    /// Restore all memories and files from a snapshot. This also undoes the later changes of other
+    /// agents, so compare first. `undo` in the result names a snapshot of the previous state, if
+    /// one could be taken.
     Rollback {
         /// The name of the snapshot.
         snapshot: String,
@@ -137,14 +139,14 @@ pub enum Side {
     Branch,
 }
 
-/// Whether a tool has the argument `branch` beside its own.
+/// Whether a tool takes the common `branch` argument.
 pub fn takes_branch(tool: &str) -> bool {
     !matches!(tool, "branch" | "merge")
 }
 
-/// Mends the slips of models that can mean only one thing.
+/// Corrects unambiguous mistakes that models make in arguments.
 pub fn tidy(tool: &str, arguments: &mut JsonObject) {
-    // Arguments that are not needed come as null or as an empty text.
+    // Models pass unused arguments as null or as an empty string.
     arguments.retain(|name, it| !it.is_null() && (it != "" || name.ends_with("text")));
     // Numbers come as "5" or 5.0.
     for name in ["limit", "offset"] {

@@ -16,7 +16,7 @@ Examples:
 pub struct Args {
     #[command(subcommand)]
     pub order: Order,
-    /// The database that has the models [default: that of --url, or 0]
+    /// The database that stores the models [default: the one in --url, or 0]
     #[arg(long, global = true, value_name = "DATABASE", value_parser = database)]
     pub db: Option<String>,
     /// Print JSON
@@ -30,19 +30,19 @@ pub enum Order {
     List,
     /// List a model's versions, the newest first
     Log { model: String },
-    /// Store a new version beside the others
+    /// Upload a new version
     Push {
         model: String,
         version: String,
         /// A file, or a directory, whose hidden files are left out
         path: PathBuf,
-        /// Make it the current version once it is whole
+        /// Make it the current version once the upload is complete
         #[arg(long)]
         switch: bool,
     },
     /// Copy a version into a new directory
     Pull { model: String, version: String, directory: PathBuf },
-    /// Make a version the current one, for all readers at once
+    /// Atomically make a version the current one for all readers
     Switch { model: String, version: String },
     /// Go back to the version that was current before
     Rollback { model: String },

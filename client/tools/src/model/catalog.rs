@@ -10,8 +10,8 @@ use crate::base::terminal::is_printable;
 
 pub const KEY_PREFIX: &str = "model:{";
 
-/// Replaces the catalog if it is still ARGV\[1\], and deletes the other keys with it. They go first, because a full
-/// server refuses a script that begins with SET.
+/// Compare-and-swap: if the catalog still equals ARGV\[1\], replaces it and deletes the other keys.
+/// The deletes come first, because a full server rejects a script that starts with SET.
 const REPLACE: &str = "\
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
 for i = 2, #KEYS do redis.call('DEL', KEYS[i]) end
@@ -20,7 +20,7 @@ return 1";
 
 #[derive(Clone, Deserialize, Serialize)]
 pub struct Entry {
-    /// Each push has a new one, so a file's key never holds other bytes.
+    /// Unique per push, so a file's key is never reused for other contents.
     pub id: String,
     pub files: Vec<String>,
     pub is_whole: bool,
@@ -82,7 +82,7 @@ impl<'a> Model<'a> {
         format!("{}:{}:{file}", self.key, entry.id)
     }
 
-    /// The catalog; None if the key holds another text.
+    /// Returns the catalog, or `None` if the key does not hold one.
     pub async fn catalog_if_any(&self) -> Outcome<Option<Catalog>> {
         Ok(self.client.get(&self.key).await?.and_then(|text| serde_json::from_slice(&text).ok()))
     }
@@ -92,7 +92,8 @@ impl<'a> Model<'a> {
         Ok(self.catalog_if_any().await?.ok_or_else(|| with_program_name(why))?)
     }
 
-    /// Edits the catalog, and deletes keys with it. `edit` runs again if another write came first.
+    /// Atomically edits the catalog and deletes the keys in `deleted`. Runs `edit` again after a
+    /// concurrent write.
     pub async fn change<T>(
         &self,
         deleted: &[String],

@@ -1,4 +1,4 @@
-//! Finds a checkpoint whose download is not complete, though each of its files is.
+//! Detects an incompletely downloaded model checkpoint whose individual files are intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use crate::base::Outcome;
 
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1\n";
 
-/// Hugging Face's list of the file that has each array.
+/// Hugging Face's index from tensor name to file.
 #[derive(Deserialize)]
 struct Index {
     weight_map: BTreeMap<String, String>,

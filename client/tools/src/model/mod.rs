@@ -1,4 +1,4 @@
-//! `cairn model`: named sets of artifacts in versions, as the Python package keeps them.
+//! `cairn model`: named, versioned sets of artifacts, in the same format as the Python package.
 
 mod args;
 mod catalog;

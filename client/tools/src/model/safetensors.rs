@@ -1,4 +1,4 @@
-//! Finds a broken safetensors file, such as half a download, before its readers do.
+//! Validates safetensors files, to catch truncated or corrupt ones before readers load them.
 
 use std::collections::BTreeMap;
 use std::fs::File;

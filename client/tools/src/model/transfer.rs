@@ -1,4 +1,4 @@
-//! A version's files on their way between a directory and the cluster.
+//! Uploads and downloads the files of a model version.
 
 use std::fmt::Display;
 use std::fs;
@@ -11,13 +11,14 @@ use super::catalog::{Catalog, Entry, Model};
 use super::{checkpoint, safetensors};
 use crate::base::{Outcome, interrupted, random_id};
 
-/// An upload ends with its node, and begins anew at the next.
+/// An upload fails if its node is lost, and restarts on the next node.
 const UPLOADS_MAX: u32 = 3;
 
 /// Each file's name in its version, and its path.
 type Sources = Vec<(String, PathBuf)>;
 
-/// Stores a file or a directory as a new version. Returns the names of its files, and their bytes.
+/// Stores a file or directory as a new version. Returns the file names and their total size in
+/// bytes.
 pub async fn push(model: &Model<'_>, version: &str, path: &Path) -> Outcome<(Vec<String>, u64)> {
     if version.is_empty() {
         return Err("the version's name is empty: give one such as v1".into());
@@ -81,7 +82,8 @@ async fn upload(model: &Model<'_>, key: &str, path: &Path) -> Outcome<u64> {
     }
 }
 
-/// Links are followed, since Hugging Face's cache consists of them. The system ends a loop with an error.
+/// Collects files recursively. Follows symlinks, which Hugging Face's cache consists of; the OS
+/// reports loops as errors.
 fn gather(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
     let about = fs::metadata(path).map_err(|why| at(path, why))?;
     if about.is_dir() {
@@ -103,7 +105,8 @@ fn gather(root: &Path, path: &Path, sources: &mut Sources) -> Outcome {
     Ok(())
 }
 
-/// Writes a version into a new directory, which a failure removes. Returns its bytes.
+/// Downloads a version into a new directory, which is removed on failure. Returns the size in
+/// bytes.
 pub async fn pull(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> {
     dir.parent().map_or(Ok(()), fs::create_dir_all).map_err(|why| at(dir, why))?;
     fs::create_dir(dir).map_err(|why| at(dir, format!("{why}: name a new directory")))?;

@@ -1,4 +1,4 @@
-//! Adds up a tenant's accounts. Each node counts only the commands of its own clients.
+//! Sums a tenant's usage over all nodes. Each node counts only its own clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ fn add(sum: &mut Json, account: &Json) {
     }
 }
 
-/// A node's `run_id` and its account.
+/// Returns a node's `run_id` and the tenant's usage there.
 async fn account(client: &Client, name: &str) -> Result<(Option<String>, Json), Error> {
     let both =
         client.pipeline().cmd(Cmd::new("INFO server")).cmd(Cmd::new("CAIRN.TENANT INFO").arg(name));
@@ -72,7 +72,7 @@ async fn account(client: &Client, name: &str) -> Result<(Option<String>, Json), 
     Ok((run_id.map(str::to_owned), of_reply(&Value::Map(fields))))
 }
 
-/// The addresses that the nodes advertise. A tenant is told none.
+/// Returns the addresses that the nodes advertise. Empty when logged in as a tenant.
 async fn members(client: &Client) -> Vec<String> {
     let status = client.call::<String>(Cmd::new("CAIRN.CLUSTER STATUS")).await.unwrap_or_default();
     let status: Json = serde_json::from_str(&status).unwrap_or_default();
@@ -82,15 +82,16 @@ async fn members(client: &Client) -> Vec<String> {
         .collect()
 }
 
-/// The addresses that get the password. Advertised ones count only if the caller has given one of them: through a tunnel
-/// they may lead to other servers. Under TLS the caller's trust holds only for the hosts that it has named.
+/// Returns the addresses that may be sent the password. Advertised addresses are used only if the
+/// caller gave one of them, since through a tunnel they may reach other servers. With TLS, only the
+/// hosts that the caller named are trusted.
 async fn addresses(options: &Options, members: &[String]) -> BTreeSet<String> {
     let mut all = options.other_addresses.clone();
     all.push(options.address.clone());
     if options.tls.is_none() && !resolved(members).await.is_disjoint(&resolved(&all).await) {
         all.extend_from_slice(members);
     }
-    // An only node has answered already.
+    // A single node has already been queried.
     let all = BTreeSet::from_iter(all);
     if all.len() > 1 { all } else { BTreeSet::new() }
 }

@@ -26,7 +26,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Order {
-    /// Make a tenant, and print its URL. The token in it is shown only this once
+    /// Create a tenant and print its URL. The token in it is shown only once
     Create {
         name: String,
         #[command(flatten)]
@@ -34,9 +34,9 @@ pub enum Order {
     },
     /// List the names of all tenants
     List,
-    /// Show a tenant's limits, and its accounts summed over the nodes
+    /// Show a tenant's limits, and its usage summed over all nodes
     Info {
-        /// Without it, the tenant that logs in
+        /// Defaults to the logged-in tenant
         name: Option<String>,
     },
     /// Change a tenant's limits
@@ -45,21 +45,21 @@ pub enum Order {
         #[command(flatten)]
         limits: Limits,
     },
-    /// Close a tenant's connections, and refuse new ones. Its data stay
+    /// Close a tenant's connections and reject new ones. Its data is kept
     Suspend { name: String },
-    /// Let a suspended tenant in again
+    /// Resume a suspended tenant
     Resume { name: String },
     /// Give a tenant a new token, and print its URL
     Renew {
         name: String,
-        /// The last token stays valid until the next renewal
+        /// Keep the previous token valid until the next renewal
         #[arg(long)]
         keep_old: bool,
     },
     /// Delete a tenant with all of its data
     Delete {
         name: String,
-        /// Needed, since there is no way back
+        /// Confirm the deletion, which cannot be undone
         #[arg(long)]
         yes: bool,
     },
@@ -68,28 +68,28 @@ pub enum Order {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Limits (0 lifts one)")]
 pub struct Limits {
-    /// Its memory, such as 256mb
+    /// Memory quota, such as 256mb
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     maxmemory: Option<u64>,
-    /// The keys that make room, such as allkeys-lru; noeviction refuses writes instead
+    /// Eviction policy, such as allkeys-lru; noeviction rejects writes instead
     #[arg(long)]
     policy: Option<String>,
-    /// Its connections to each node
+    /// Maximum connections per node
     #[arg(long, value_name = "COUNT")]
     connections: Option<u64>,
-    /// Its commands a second at each node
+    /// Maximum commands per second, per node
     #[arg(long, value_name = "COUNT")]
     ops: Option<u64>,
-    /// The processor time of these commands, each second
+    /// CPU time allowed for its commands per second, per node
     #[arg(long, value_name = "MS")]
     cpu_ms: Option<u64>,
-    /// The time of one script or write
+    /// Time limit of a single script or write
     #[arg(long, value_name = "MS")]
     time_limit_ms: Option<u64>,
-    /// The snapshots that each of its databases keeps
+    /// Number of snapshots retained per database
     #[arg(long, value_name = "COUNT")]
     keep: Option<u64>,
-    /// Its branches; 0 allows none, and -1 any number
+    /// Maximum number of branches; 0 allows none, and -1 is unlimited
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     branches: Option<i64>,
 }

@@ -57,7 +57,7 @@ fn done(verb: &str, name: &str) -> Report {
     Report::line(format!("{verb} {name}"), json!({verb: name}))
 }
 
-/// The URL stands alone on standard output, so that a script can take it.
+/// Only the URL goes to stdout, so that scripts can capture it.
 fn login(credentials: Credentials) -> Report {
     let Credentials { name, token, url, database, warning, .. } = credentials;
     if let Some(warning) = &warning {

@@ -60,7 +60,7 @@ fn maybe_id() -> impl Strategy<Value = Option<LogId>> {
     prop::option::of(log_id())
 }
 
-/// Short, and now and then long enough to be a piece of its own.
+/// Mostly small payloads, and some large enough for a separate buffer.
 fn payload() -> impl Strategy<Value = Bytes> {
     let len = prop_oneof![4 => 0..40usize, 1 => COPY_BYTES_BELOW - 1..COPY_BYTES_BELOW + 2];
     (len, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len]))
@@ -324,7 +324,7 @@ fn replies_come_back_as_they_went() {
         .expect("round trips");
 }
 
-/// A body under an envelope that fits it, checksum and all: what only a hostile peer can send.
+/// Wraps an arbitrary body in a valid envelope and checksum, as only a malicious peer could.
 fn forged(kind: Kind, is_reply: bool, head: &[u8], payload: &[u8]) -> (Envelope, Bytes) {
     let body = [head, payload].concat();
     let envelope = Envelope {
@@ -358,8 +358,8 @@ fn arbitrary_bytes_never_panic() {
         .expect("no panic");
 }
 
-/// Each bit of a head flipped, with checksums made to fit: an error or another message, no panic,
-/// and whatever reads is written again as the same bytes: no two encodings of one message.
+/// Flips each bit of a head and fixes the checksums. Decoding must not panic, and anything that
+/// decodes must re-encode to the same bytes.
 #[test]
 fn what_reads_at_all_is_written_the_same() {
     for (name, request) in sample_requests() {
@@ -395,7 +395,7 @@ fn every_cut_and_every_byte_too_many_is_noticed() {
     }
 }
 
-/// A list that claims more than follows: nothing is set aside for what does not come.
+/// An overstated length fails without a large allocation.
 #[test]
 fn claimed_lengths_are_not_believed() {
     for claimed in [65, 1000, LIST_LEN_MAX as u64, LIST_LEN_MAX as u64 + 1, 1 << 40, u64::MAX] {
@@ -657,8 +657,8 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes of every message, as version 1 of the wire has them. When this goes red the wire has
-/// changed: nodes of both builds would misread each other. Either undo it or raise the version.
+/// Pins the encoding of every message in protocol version 1. A failure means that the wire format
+/// has changed incompatibly: revert the change or raise the version.
 #[test]
 fn the_bytes_of_every_message_are_those_of_version_1() {
     let mut lines = String::new();
