@@ -1,12 +1,12 @@
-//! A short run of the fuzz bodies from a seed. `CAIRN_SEED` repeats one, `CAIRN_ROUNDS` makes it
-//! longer; `tests/fuzz` runs the same bodies under a coverage-guided fuzzer.
+//! A short, seeded run of the fuzz targets. `CAIRN_SEED` replays one seed, and `CAIRN_ROUNDS` sets
+//! the length. `tests/fuzz` runs the same targets under a coverage-guided fuzzer.
 
 use cairn_protocol::fuzzing::{self, Rng, rounds};
 use cairn_protocol::number::{parse_f64, push_f64};
 use cairn_protocol::op::{EntryRef, OpError};
 use cairn_protocol::resp::{Limits, Proto, ValueDecoder, Writer};
 
-/// Sound input, then damaged: `body` gets two bytes of control before it.
+/// Runs `body` on valid and then corrupted input, each prefixed with two control bytes.
 fn sound_and_damaged(rng: &mut Rng, sample: Vec<u8>, body: fn(&[u8])) {
     let mut data = vec![rng.next_u64() as u8, rng.next_u64() as u8];
     data.extend(sample);
@@ -56,7 +56,7 @@ fn doubles_come_back_as_they_went() {
         let mut text = Vec::new();
         push_f64(&mut text, value);
         let back = parse_f64(&text).map(f64::to_bits);
-        // A subnormal is no number to strtod's callers only when it rounds to zero: never here.
+        // A subnormal is rejected only if it rounds to zero, which cannot happen here.
         assert_eq!(back, Some(value.to_bits()), "{value:e} as {}", text.escape_ascii());
     });
 }

@@ -1,8 +1,7 @@
-//! The table and the request decoder against redis-server: what it says of a command, and of bytes
-//! that are no request, is what we say.
+//! Differential tests of the command table and the request decoder against redis-server.
 //!
-//! Debian's redis-server is 7.0 and we speak 7.2; each accepted difference stands here with its
-//! reason.
+//! Debian's redis-server is 7.0 and Cairn implements 7.2. Each accepted difference is listed here
+//! with its reason.
 
 mod redis;
 
@@ -37,7 +36,7 @@ impl Redis {
         self.send(&request)
     }
 
-    /// Sends bytes as they are; the first reply.
+    /// Sends raw bytes and returns the first reply.
     fn send(&mut self, bytes: &[u8]) -> Value {
         self.send_all(bytes, 1).remove(0)
     }
@@ -83,7 +82,7 @@ impl Redis {
     }
 }
 
-/// What we answer.
+/// Returns Cairn's reply.
 fn ours(words: &[&str]) -> Value {
     let args: Vec<&[u8]> = words.iter().map(|w| w.as_bytes()).collect();
     let full_name = format!("{}|{}", words[0], words[1]).to_lowercase();
@@ -118,7 +117,7 @@ const REWORDED: [&str; 20] = [
     "bitfield",
     "bitfield_ro",
     "pfmerge",
-    // Redis 8 and Valkey 9 gave these others.
+    // Redis 8 and Valkey 9 added arguments to these.
     "xadd",
     "xtrim",
     "xread",
@@ -138,7 +137,7 @@ const REWORDED: [&str; 20] = [
 const UNBLOCKED: [&str; 7] =
     ["wait", "blpop", "brpop", "blmove", "brpoplpush", "bzpopmin", "bzpopmax"];
 
-/// Commands of whose replies 7.2 has more to tell.
+/// Commands with more history entries than in 7.0.
 const EXTENDED: [&str; 13] = [
     "acl|log",
     "xinfo|consumers",
@@ -170,7 +169,7 @@ fn without_prose(field: &Value, value: Value) -> Value {
     }
 }
 
-/// Makes replies comparable: sets and maps in an order of their own, `drop` fields left out.
+/// Normalizes a reply for comparison: sorts sets and maps, and removes the `drop` fields.
 fn normal(value: Value, drop: &[&str]) -> Value {
     let all = |items: Vec<Value>| items.into_iter().map(|i| normal(i, drop)).collect::<Vec<_>>();
     match value {
@@ -297,13 +296,13 @@ fn keys_are_those_redis_finds() {
     }
 }
 
-/// Whatever the arguments: counts of keys that are not there, none, too few for the command.
+/// Covers invalid requests too: excessive or zero key counts, and too few arguments.
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
 fn keys_of_any_request_are_those_redis_finds() {
     const WORDS: [&str; 7] = ["a", "0", "1", "2", "3", "-1", "store"];
-    /// What 7.2 has and 7.0 has not, or takes other arguments for.
+    /// Commands that are new in 7.2, or whose arguments differ from 7.0.
     const LATER: [&str; 2] = ["zrank", "zrevrank"];
     let mut redis = Redis::start();
     let known = strings(&redis.ask(&["command", "list"]));
@@ -430,8 +429,9 @@ fn broken_requests_get_the_same_error() {
 #[test]
 fn tolerated_requests_mean_the_same() {
     let mut redis = Redis::start();
-    // Each ends with an ECHO whose argument both must find; what comes before is skipped by both.
-    // Not among them: a NUL in a line, for whose end Redis waits for ever where we go on.
+    // Each ends with an ECHO whose argument both must find, skipping any earlier input. A NUL
+    // within a line is not covered: Redis waits forever for the line's end, whereas Cairn
+    // continues.
     let requests: [&[u8]; 8] = [
         b"*0\r\n*-5\r\n\r\n   \r\necho a\r\n",
         b"*2\r\n$4\r\nECHOxx$1\r\na\r\n",

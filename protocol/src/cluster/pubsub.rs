@@ -3,7 +3,7 @@
 //! ```text
 //! bytes       field
 //!  0      1   kind: 1 message to a channel, 2 message to a shard channel,
-//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel; plus 8 for a tenant
+//!             3 subscribers of a channel, 4 of a pattern, 5 of a shard channel; +8 for a tenant
 //!  1      4   length of the name
 //!  5      4   length of the message, or the subscriber count
 //!  9      4   the tenant's number, only for a tenant

@@ -85,33 +85,33 @@ pub enum Space {
 
     /// Frees the keys listed from the first argument on.
     Deleted,
-    /// Gives back keys under a condition.
+    /// Conditionally frees keys.
     DeletedIf,
-    /// Gives back a database.
+    /// Frees a database.
     Database,
-    /// Gives back everything.
+    /// Frees all databases.
     All,
-    /// Gives back what only a snapshot keeps.
+    /// Frees the blocks that only a snapshot retains.
     Snapshot,
-    /// Other tables of keys in the place of those there are, or these are kept.
+    /// Replaces the current key tables, or retains them in a snapshot.
     Tables,
 
-    /// The root blocks of a family of databases, and no key.
+    /// Rewrites the root blocks of a database family, but no keys.
     Family,
-    /// The same, and a copy of all that a branch has changed.
+    /// Rewrites a family's root blocks, and copies all of a branch's changes.
     Merged,
-    /// It writes the directory of one slot's names anew.
+    /// Rewrites one slot's directory of database names.
     Names,
 
-    /// The pool's root alone, which is written anyway: possible in the fullest pool.
+    /// Changes only the pool's root, which is written anyway, so it works even in a full pool.
     Root,
-    /// A piece of a staged argument.
+    /// Stores a chunk of a staged argument.
     Stage,
-    /// Gives back the keys it names, from the second argument on.
+    /// Frees the keys listed from the second argument on.
     Evicted,
-    /// Gives back what units hold that the shard has no more.
+    /// Frees the data of units that the shard no longer owns.
     Units,
-    /// What the operations in it take.
+    /// The sum of its nested operations.
     Operations,
 }
 
@@ -123,82 +123,81 @@ impl Space {
     }
 }
 
-/// What the time grows with that a command of the engine's takes.
+/// The quantity that a command's execution time in the engine grows with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// With its arguments alone: a look-up for each, by and large.
+    /// Only the arguments: roughly one lookup each.
     Short,
-    /// With what its keys hold. A read asks how much it may take at once, and may be put off.
+    /// The size of its keys' values. A read checks its budget and may be deferred.
     Keys,
-    /// With the count of elements that may stand behind its key.
+    /// The optional element count after its key.
     Count,
-    /// With the count of elements that may be its last argument.
+    /// The optional element count in its last argument.
     LastCount,
-    /// With the elements that it moves from an end of its first list.
+    /// The number of elements moved from an end of its first list.
     Moved,
-    /// With the members of a sorted set in a range of ranks.
+    /// The number of sorted-set members in a rank range.
     Ranks,
-    /// With the members of a sorted set in a range of scores.
+    /// The number of sorted-set members in a score range.
     Scores,
-    /// With the members of a sorted set in a range of names.
+    /// The number of sorted-set members in a lexicographic range.
     Names,
-    /// With the members of a sorted set in the cells of the map that a search covers.
+    /// The number of members in the geohash cells that a search covers.
     Area,
-    /// With the documents of an index that it looks at. A read asks how many it may look at at once, and may be put
-    /// off.
+    /// The number of index documents examined. A read checks its budget and may be deferred.
     Documents,
-    /// With the keys that a branch has changed.
+    /// The number of keys that a branch has changed.
     Changes,
-    /// With the JSON documents at its keys, unless its paths name them whole.
+    /// The size of the JSON documents at its keys, unless its paths select the root.
     Paths,
-    /// With the entries of streams that it delivers, or whose deliveries it changes.
+    /// The number of stream entries that it delivers, or whose pending state it changes.
     Deliveries,
-    /// With what a payload holds, which may be packed.
+    /// The contents of a payload, which may be compressed.
     Payload,
-    /// With how far it stretches a string.
+    /// How far it extends a string.
     Offset,
-    /// With the pieces of a string that hold the bits that it names. It may stretch the string.
+    /// The string chunks that hold the addressed bits. It may extend the string.
     Bits,
-    /// With how many expired keys it may give back.
+    /// The number of expired keys that it may reclaim.
     Expired,
-    /// With what the operations in it take.
+    /// The sum of its nested operations.
     Operations,
-    /// A read of one string: what is long of it is lent to the connection, not copied.
+    /// A read of one string. A large value is sent zero-copy.
     Lent,
-    /// A read that always takes long, and is never answered under the shard's lock.
+    /// A read that is always slow, and never runs under the shard's lock.
     Long,
 }
 
-/// Which keys a command changes, for those who watch them.
+/// The keys that a command may change, for WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangedKeys {
-    /// None. Expired keys count as gone before they are given back.
+    /// None. Expired keys count as deleted even before they are reclaimed.
     Nothing,
-    /// Some of those that its key specifications find, in whichever database.
+    /// A subset of those that its key specifications find, in any database.
     Named,
-    /// Some of those that stand from the second argument on.
+    /// A subset of those listed from the second argument on.
     Evicted,
     /// Any.
     Any,
-    /// Those that the operations in it change.
+    /// Those that its nested operations change.
     OfOperations,
 }
 
-/// Which shards a command concerns where the data are spread over several by hash slot.
+/// How a command is routed when the data is sharded by hash slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shards {
     /// None: the node answers by itself.
     Node,
-    /// The one that has its keys; it is refused when several have them. A node's own operations are for
-    /// the shard that they are proposed to.
+    /// The shard that owns its keys; rejected if they span shards. Internal operations apply to the
+    /// shard that they are proposed to.
     One,
-    /// Those that have its keys: each gets its part, and the replies are merged.
+    /// The shards that own its keys: each executes its part, and the replies are merged.
     Split(Merge),
-    /// All of them, and the replies are merged.
+    /// All shards, and the replies are merged.
     All(Merge),
-    /// All of them have a part in it, at one moment.
+    /// All shards, atomically.
     Together,
-    /// It is refused where there are several.
+    /// Rejected if there is more than one shard.
     Refused,
 }
 
@@ -210,40 +209,40 @@ impl Shards {
     }
 }
 
-/// How the replies of several shards become one.
+/// How the replies of several shards are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// OK if all say so, else the first error.
+    /// OK if all succeed, otherwise the first error.
     Ok,
     /// Their sum.
     Sum,
-    /// The least.
+    /// Their minimum.
     Min,
-    /// What each says of its keys, in the order of the request.
+    /// The per-key results, in request order.
     ByKey,
-    /// One array behind the other.
+    /// The arrays, concatenated.
     Concat,
-    /// That of one, drawn by how many keys each has.
+    /// The reply of one random shard, weighted by key count.
     Any,
-    /// One shard after the other: the cursor says which.
+    /// One shard at a time, selected by the cursor.
     Cursor,
-    /// The first that is no error, else the first.
+    /// The first successful reply, otherwise the first error.
     First,
-    /// Each shard has its own documents of an index, and the engine makes one reply of their parts.
+    /// Each shard searches its own documents, and the engine merges the partial results.
     Documents,
-    /// Each shard has the same definitions of indexes, and changes them alike.
+    /// All shards hold the same index definitions and apply the same change.
     Definitions,
-    /// A read of those definitions: the first shard that has keys answers.
+    /// A read of the index definitions, served by the first shard that owns keys.
     Catalogue,
 }
 
-/// When the server answers a command of its own.
+/// When the server runs a command that it handles itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timing {
-    /// Once all before it are answered; between MULTI and EXEC it is queued.
+    /// After all earlier commands have been answered. Queued inside MULTI.
     InTurn,
-    /// At once, for its reply depends neither on the writes before it nor on the protocol that one of them
-    /// may choose, and it neither closes nor waits; between MULTI and EXEC it is queued.
+    /// Immediately: its reply depends neither on earlier writes nor on a protocol switch, and it
+    /// neither closes the connection nor blocks. Queued inside MULTI.
     AtOnce,
     /// As [`Timing::InTurn`], and never queued.
     InTurnUnqueued,
@@ -252,7 +251,7 @@ pub enum Timing {
 }
 
 impl Timing {
-    /// Whether it need not wait for the replies to those before it.
+    /// Whether the command need not wait for earlier replies.
     #[must_use]
     pub const fn is_at_once(self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! What HELP answers for each container: only what this server does.
+//! The HELP text of each container command. It describes only what this server supports.
 
 use super::id::CommandId;
 use crate::resp::Writer;

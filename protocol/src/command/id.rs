@@ -1,16 +1,15 @@
-//! The number of every command: what a replicated operation carries instead of a name.
+//! Command ids, which replicated operations carry instead of names.
 
 macro_rules! command_ids {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
         /// A command or subcommand.
         ///
-        /// The numbers lie in logs on media and travel between nodes of different releases: they
-        /// are never changed and never given to another command. There they have two bytes, so that
-        /// commands of any number are encoded alike ([`op`](crate::op)). Ranges: 1 strings, 30 bitmaps,
-        /// 50 HyperLogLog, 100 keys, 200 hashes, 240 lists, 280 sets, 320 sorted sets, 360 positions,
-        /// 400 transactions, 430 scripts, 470 publish and subscribe, 500 connection, 600 server, 700 Cairn's
-        /// own, 750 streams, 800 Redis Cluster, 870 vector sets, 900 JSON, 940 search, 65280 (0xff00)
-        /// operations that only a node proposes.
+        /// The numbers are persisted in logs and exchanged between releases, so they are never
+        /// changed or reused. They are always encoded in two bytes ([`op`](crate::op)). Ranges: 1
+        /// strings, 30 bitmaps, 50 HyperLogLog, 100 keys, 200 hashes, 240 lists, 280 sets, 320
+        /// sorted sets, 360 geo, 400 transactions, 430 scripts, 470 pub/sub, 500 connection, 600
+        /// server, 700 Cairn-specific, 750 streams, 800 Redis Cluster, 870 vector sets, 900 JSON,
+        /// 940 search, 65280 (0xff00) internal operations.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
         pub enum CommandId {
@@ -18,7 +17,7 @@ macro_rules! command_ids {
         }
 
         impl CommandId {
-            /// Every command, by rising number.
+            /// Every command, in declaration order.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// The command of that number, if this build knows it.
@@ -1105,71 +1104,70 @@ command_ids! {
     /// `VRANGE`
     VRange = 882,
 
-    /// A piece of a large argument, kept until the operation that names it: id, offset, bytes
+    /// Stages a chunk of a large argument for a later operation: id, offset, bytes
     InternalStage = 65280,
-    /// Deletes keys whose deadline has passed
+    /// Deletes expired keys
     InternalReclaim = 65281,
-    /// Drops staged arguments that no operation named
+    /// Drops abandoned staged arguments
     InternalDropStages = 65282,
-    /// The operations of a transaction, as one
+    /// Executes the operations of a transaction atomically
     InternalExec = 65283,
-    /// Changes when encodings change: number, value, ...
+    /// Sets the encoding conversion thresholds: number, value, ...
     InternalLimits = 65284,
-    /// Changes how much memory the shard may take: bytes
+    /// Sets the shard's memory limit: bytes
     InternalMemory = 65285,
-    /// Deletes the named keys, to make room: whether only those with a deadline, key ...
+    /// Evicts keys: whether only keys with a TTL, key ...
     InternalEvict = 65286,
-    /// Has operations of the same entry answered `OOM`: their numbers in it
+    /// Makes operations of the same entry fail with `OOM`: their indexes
     InternalDeny = 65287,
-    /// Deletes the named keys whose deadline has passed: key ...
+    /// Deletes the given keys if they have expired: key ...
     InternalExpire = 65288,
-    /// Sets the shard's clock, back too: milliseconds since the Unix epoch
+    /// Sets the shard's clock, even backwards: milliseconds since the Unix epoch
     InternalClock = 65289,
-    /// Has the memory limit admit content up to itself
+    /// Lets data fill the whole memory limit
     InternalFillLimit = 65290,
-    /// Has a script executed for a user who may not do everything: name, operation. In no log: what the script
-    /// writes is
+    /// Runs a script as a restricted user: name, operation. Only the script's writes are logged
     InternalAs = 65291,
-    /// Removes fields of a hash whose deadline has passed, the earliest first: key, how many at most
+    /// Removes expired hash fields, earliest first: key, maximum count
     InternalExpireFields = 65292,
-    /// Changes which units the shard has.
+    /// Changes which units the shard owns
     InternalUnits = 65293,
-    /// Puts another map of the shards in the place of the one before it: its text
+    /// Replaces the shard map: its encoded text
     InternalShardMap = 65294,
-    /// Stands for operations that were staged, the last of its entry: id, bytes
+    /// Executes staged operations; must be last in its entry: id, bytes
     InternalLong = 65295,
-    /// Has keys that were there before an index become documents of it: index, its identity, cursor, key ...
+    /// Backfills an index with existing keys: index, its identity, cursor, key ...
     InternalIndex = 65296,
-    /// Answers one shard's part of a search: the command's number, the question, its words. In no log
+    /// Runs one shard's part of a search: command id, request, arguments. Never logged
     InternalSearch = 65297,
-    /// Changes a database as a whole: what is to be done, and its arguments
+    /// Changes a whole database: action, arguments
     InternalDatabase = 65298,
-    /// Takes a step on an artifact's way to its key: key, description, step
+    /// Performs one step of attaching an artifact to its key: key, descriptor, step
     InternalArtifact = 65299,
-    /// Answers the description of a key's artifact: key
+    /// Returns the descriptor of a key's artifact: key
     InternalArtifactOf = 65300,
-    /// Has all later entries follow the rules of engine version 4
+    /// Switches all later entries to engine version 4
     InternalUpgrade = 65301,
-    /// Answers the slots of database 0 that the shard has
+    /// Returns the slots of database 0 that the shard owns
     InternalSlots = 65302,
-    /// Declares an earlier operation void: its place in the log, and why
+    /// Marks an earlier operation as aborted: its log position, reason
     InternalVoid = 65303,
-    /// Answers the first reply of the operation whose name it has, or takes that operation's place
+    /// Returns the recorded reply for its dedup id, or else bars that operation from executing
     InternalRecall = 65304,
-    /// Forgets old receipts, or takes in those of another shard
+    /// Expires old dedup records, or imports those of another shard
     InternalReceipts = 65305,
-    /// Answers the number of a database or a branch: its name. In no log
+    /// Resolves a database or branch name to its number: name. Never logged
     InternalName = 65306,
-    /// Changes the names of one slot: what is to be done, and its argument
+    /// Changes one slot's database names: action, argument
     InternalNames = 65307,
-    /// Begins or ends the family of a tenant: what is to be done, and its arguments
+    /// Creates or deletes a tenant's database family: action, arguments
     InternalTenant = 65308,
-    /// Has all later entries follow the rules of engine version 5
+    /// Switches all later entries to engine version 5
     InternalUpgrade5 = 65309,
 }
 
 impl CommandId {
-    /// The number that stands for the command on media and on the wire.
+    /// Returns the command's number, as stored on disk and sent on the wire.
     #[must_use]
     pub const fn number(self) -> u16 {
         self as u16

@@ -22,7 +22,7 @@ pub fn only_key<'a>(spec: &Spec, argv: Argv<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// The positions of [`keys_of`], each with what is done with the key.
+/// Like [`keys_of`], with each key's access flags.
 pub fn keys_and_flags<'a>(
     spec: &'static Spec,
     argv: Argv<'a>,
@@ -35,7 +35,7 @@ pub fn keys_and_flags<'a>(
     })
 }
 
-/// Whether an empty string, where a command has its only key, says that others come behind an option.
+/// Whether an empty key argument is a placeholder for keys after an option, as in MIGRATE ... KEYS.
 #[cold]
 fn is_replaced(spec: &Spec, keys: &KeySpec, argv: Argv<'_>) -> bool {
     let is_given = |other: &KeySpec| {
@@ -44,11 +44,11 @@ fn is_replaced(spec: &Spec, keys: &KeySpec, argv: Argv<'_>) -> bool {
     matches!(keys.begin, Begin::Index(_)) && spec.keys.iter().any(is_given)
 }
 
-/// Whether the arguments have keys wherever the row says so: an argument that counts them may promise
-/// more than there are, or none.
+/// Whether the request has all keys that its row requires. A `numkeys` argument may be zero or too
+/// large.
 #[must_use]
 pub fn has_all_keys(spec: &'static Spec, argv: Argv<'_>) -> bool {
-    // Behind an option there are others, or more of them.
+    // Keys after an option are alternative or additional ones.
     let is_optional = |keys: &KeySpec| match keys.begin {
         Begin::GeoStore { .. } => true,
         Begin::Keyword { .. } => spec.keys.len() > 1,
@@ -61,7 +61,7 @@ pub fn has_all_keys(spec: &'static Spec, argv: Argv<'_>) -> bool {
     })
 }
 
-/// Where a command stores its result that may be told so more than once: the last time counts.
+/// Returns the position of the STORE destination. If the option is repeated, the last one wins.
 fn destination(keys: &KeySpec, argv: Argv<'_>) -> Option<usize> {
     match keys.begin {
         Begin::SortStore => sort_destination(argv),
@@ -70,7 +70,7 @@ fn destination(keys: &KeySpec, argv: Argv<'_>) -> Option<usize> {
     }
 }
 
-/// The key behind the last STORE or STOREDIST, if that is `word`.
+/// Returns the position after the last STORE or STOREDIST, if that option is `word`.
 fn geo_destination(word: &str, from: u16, argv: Argv<'_>) -> Option<usize> {
     let is = |at: usize, word: &str| argv[at].eq_ignore_ascii_case(word.as_bytes());
     let (mut found, mut at) = (None, usize::from(from));
@@ -84,7 +84,7 @@ fn geo_destination(word: &str, from: u16, argv: Argv<'_>) -> Option<usize> {
     found
 }
 
-/// STORE may stand anywhere, or be what another option is about.
+/// Finds SORT's destination. STORE may appear anywhere, even as another option's value.
 fn sort_destination(argv: Argv<'_>) -> Option<usize> {
     let is = |at: usize, word: &str| argv[at].eq_ignore_ascii_case(word.as_bytes());
     let (mut found, mut at) = (None, 2);
@@ -125,8 +125,8 @@ fn is_so(when: When, argv: Argv<'_>) -> bool {
     }
 }
 
-/// First key, last key and step as COMMAND INFO reported them before key specifications: what the
-/// ranges at fixed places span together; zeros when there are none.
+/// Returns the legacy first key, last key and step of COMMAND INFO: the combined span of the
+/// fixed-position ranges, or zeros if there are none.
 #[must_use]
 pub fn first_last_step(specs: &[KeySpec]) -> (i64, i64, i64) {
     let ranges = specs.iter().filter_map(|spec| match (spec.begin, spec.find) {
@@ -136,21 +136,21 @@ pub fn first_last_step(specs: &[KeySpec]) -> (i64, i64, i64) {
         }
         _ => None,
     });
-    // A last key counted from the end lies behind all that are counted from the start.
+    // A last key counted from the end comes after any counted from the start.
     let further = |a: i64, b: i64| if a < 0 || b < 0 { a.min(b) } else { a.max(b) };
     ranges.reduce(|a, b| (a.0.min(b.0), further(a.1, b.1), a.2)).unwrap_or_default()
 }
 
-/// Positions of one group, or `None` when the request has no such group. Those that `argv` does not
-/// have are left out: a count beyond the arguments is an error of the command's own, not a key of ours.
+/// Returns the key positions of one specification, or `None` if it does not apply. Positions beyond
+/// `argv` are omitted: the command itself reports a bad count.
 fn positions(keys: &KeySpec, argv: Argv<'_>) -> Option<impl Iterator<Item = usize> + use<>> {
     let (first, last, step) = span(keys, argv)?;
     let end = (last + 1).min(argv.len());
     Some((first..end).step_by(usize::from(step).max(1)))
 }
 
-/// Where the first key of a group stands, where the last, and how far they are apart, as the request
-/// says.
+/// Returns the first position, last position and step of a key specification, as the request
+/// declares them.
 fn span(keys: &KeySpec, argv: Argv<'_>) -> Option<(usize, usize, u16)> {
     let start = begin(keys.begin, argv)?;
     match keys.find {
@@ -187,8 +187,8 @@ fn begin(begin: Begin, argv: Argv<'_>) -> Option<usize> {
     }
 }
 
-/// The position of a range's last key. A negative `last` counts from the end of the arguments;
-/// with -1, `limit` says which part of what is left the keys take.
+/// Returns the position of a range's last key. A negative `last` counts from the end; with -1, the
+/// keys are the first 1/`limit` of the remaining arguments.
 fn range_end(start: usize, last: i16, limit: u16, argc: usize) -> Option<usize> {
     if let Ok(last) = usize::try_from(last) {
         return Some(start + last);

@@ -1,14 +1,14 @@
-//! Finding rows by name: one probe, no allocation, any case.
+//! Case-insensitive command lookup by name: one hash probe, no allocation.
 
 use super::id::CommandId;
 use super::spec::Spec;
 use super::table::TABLE;
 
-/// Entries of the index: a power of two, a few times the rows, so that probes stay short.
+/// Hash table size: a power of two and several times the row count, to keep probes short.
 const BUCKETS: usize = 4096;
 const EMPTY: u16 = u16::MAX;
 
-/// Open addressing by [`hash`] of parent and short name; entries are places in the table.
+/// Open addressing by [`hash`] of parent and short name; entries are row indexes.
 static INDEX: [u16; BUCKETS] = index();
 
 /// The row of a command by its name, which may be a container but not a subcommand.

@@ -1,35 +1,37 @@
-//! Forms of writes that came later than the commands themselves. Older engines answer errors to
-//! them, or stop, so a cluster takes them once every member knows them.
+//! Detects forms of writes that were added after the commands themselves. Older engines reject them
+//! or halt, so a cluster accepts them only once every member supports them.
 
 use crate::command::args::Args;
 use crate::command::blocking::read_options;
 use crate::number::parse_u64;
 use crate::resp::Argv;
 
-/// Options of SET that compare what is there, and DELEX's conditions.
+/// The compare conditions of SET and DELEX.
 pub const COMPARISONS: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 
 fn is_one_of(argument: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| argument.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// SET with a condition on the value that is there.
+/// SET with a condition on the current value.
 pub(super) fn set(argv: Argv<'_>) -> bool {
     argv.len() > 4 && argv.iter().skip(3).any(|argument| is_one_of(argument, &COMPARISONS))
 }
 
-/// RESTORE of a module's value, which a JSON document is. A staged payload shows only the 8 bytes that name it.
+/// RESTORE of a module value, such as a JSON document. A staged payload appears only as its 8-byte
+/// id.
 pub(super) fn restore(argv: Argv<'_>) -> bool {
     argv.get(3).is_some_and(|payload| payload.len() > 8 && payload[0] == 7)
 }
 
-/// The first word of an FT.CREATE that brings an index from before engine version 4 to another shard. An option would
-/// not do: older builds refuse those that they do not know, and never read this word.
+/// The command name of an FT.CREATE that copies an index from before engine version 4 to another
+/// shard. An option would not work: older builds reject unknown options, but never read the name.
 pub const CREATE_ASCII: &[u8] = b"FT.CREATE/1";
-/// The same for a later index.
+/// The equivalent for an index of version 4 or later.
 pub const CREATE_UNICODE: &[u8] = b"FT.CREATE/2";
 
-/// FT.CREATE of such a later index. Its new shard may not have switched to version 4 yet.
+/// FT.CREATE that copies a version 4 index. The target shard may not have switched to version 4
+/// yet.
 pub(super) fn create(argv: Argv<'_>) -> bool {
     argv.get(0) == Some(CREATE_UNICODE)
 }
@@ -64,7 +66,7 @@ pub(super) fn polygon_store(argv: Argv<'_>) -> bool {
     })
 }
 
-/// HSETEX with a condition on the key, which stands before the fields or behind them.
+/// HSETEX with NX or XX, before or after the fields.
 pub(super) fn hsetex(argv: Argv<'_>) -> bool {
     let mut at = 2;
     while let Some(argument) = argv.get(at) {
@@ -82,14 +84,14 @@ pub(super) fn hsetex(argv: Argv<'_>) -> bool {
     false
 }
 
-/// The options before XADD's id that came with engine version 3. The arguments behind the id are data.
+/// The XADD options introduced in engine version 3. They precede the id; later arguments are data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Add {
-    /// Groups are asked of entries that go.
+    /// Whether KEEPREF, DELREF or ACKED is given.
     pub asks_groups: bool,
-    /// The arguments that name a producer, who may send the entry again: from the first to the second.
+    /// The half-open argument range of IDMP or IDMPAUTO, for an idempotent producer.
     pub producer: Option<(usize, usize)>,
-    /// The argument that is the id.
+    /// The position of the id.
     pub id: usize,
 }
 
@@ -125,15 +127,15 @@ pub(super) fn xadd(argv: Argv<'_>) -> bool {
     add.asks_groups || add.producer.is_some()
 }
 
-/// The options that say what becomes of the deliveries of removed entries.
+/// The options that control consumer group references to removed entries.
 const REFERENCES: [&str; 3] = ["KEEPREF", "DELREF", "ACKED"];
 
-/// XTRIM that asks groups of the entries it takes out.
+/// XTRIM with KEEPREF, DELREF or ACKED.
 pub(super) fn asks_groups(argv: Argv<'_>) -> bool {
     argv.iter().skip(2).any(|word| is_one_of(word, &REFERENCES))
 }
 
-/// XREADGROUP that takes over what others were delivered.
+/// XREADGROUP with CLAIM.
 pub(super) fn claiming_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| option == "CLAIM")
 }
@@ -143,7 +145,7 @@ pub(super) fn capped_read(argv: Argv<'_>) -> bool {
     read_options(argv).any(|(option, _)| matches!(option, "MAXCOUNT" | "MAXSIZE"))
 }
 
-/// A consumer's name that stops engines before version 4.
+/// Whether a consumer name is long enough to halt engines before version 4.
 pub(super) fn is_long_consumer(name: Option<&[u8]>) -> bool {
     name.is_some_and(|name| name.len() > 1000)
 }
@@ -161,10 +163,11 @@ pub(super) fn reads_for_long_name(argv: Argv<'_>) -> bool {
     false
 }
 
-/// XREAD that asks for the last entry of a stream. What waits for it is in the log.
+/// XREAD with the id `+` (the last entry). It matters here because blocked reads go through the
+/// log.
 pub(super) fn newest_read(argv: Argv<'_>) -> bool {
     let streams = (1..argv.len()).find(|at| is_one_of(&argv[*at], &["STREAMS"]));
-    // As many ids as keys stand behind that word.
+    // STREAMS is followed by the keys, then as many ids.
     streams.is_some_and(|at| argv.iter().skip((at + 1 + argv.len()) / 2).any(|id| id == b"+"))
 }
 

@@ -1,4 +1,4 @@
-//! From a request to its row, with Redis's errors when there is none.
+//! Resolves a request to its table row, or to Redis's error.
 
 use super::lookup::{lookup, lookup_subcommand};
 use super::spec::Spec;
@@ -19,9 +19,9 @@ pub fn resolve(argv: Argv<'_>) -> Result<&'static Spec, WireError> {
     if spec.accepts(argv.len()) { Ok(spec) } else { Err(WireError::WrongArity(spec.name)) }
 }
 
-/// Whether a request is a line of HTTP. A web page can have a browser send any body to any port, and
-/// its lines would be executed as commands; but before them come `POST` or, by whatever method, `Host:`.
-/// Whoever sends one is to be closed, as Redis does.
+/// Whether a request is a line of HTTP. In a cross-protocol attack, a web page makes a browser send
+/// a body whose lines would run as commands; `POST` or `Host:` always precedes that body. Such a
+/// connection must be closed, as Redis does.
 #[must_use]
 pub fn is_http(argv: Argv<'_>) -> bool {
     let name = argv.get(0).unwrap_or_default();

@@ -1,11 +1,11 @@
-//! Which arguments of a request nobody but its handler may see: passwords. Whoever shows requests to
-//! others (SLOWLOG) shows them as [`shown`] does.
+//! Redaction of secret arguments, such as passwords. Code that exposes requests (SLOWLOG) must use
+//! [`shown`].
 
 use super::resolve;
 use super::spec::Spec;
 use crate::resp::Argv;
 
-/// What stands in the place of a secret, as in Redis.
+/// The replacement for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";
 
 /// Where a command's secrets are.
@@ -13,9 +13,9 @@ pub const REDACTED: &[u8] = b"(redacted)";
 pub enum Secret {
     /// All arguments from this one on.
     From(u16),
-    /// So many arguments behind this word, wherever it stands: a request need not be well-formed.
+    /// This many arguments after any occurrence of the keyword, since the request may be malformed.
     After(&'static str, u16),
-    /// Those of the command that stands from this argument on; all that follows its name, if it is none.
+    /// The secrets of the nested command at this position, or all its arguments if it is invalid.
     OfCommand(u16),
 }
 
@@ -34,7 +34,7 @@ impl Secret {
                     return false;
                 };
                 let argv = argv.slice_from(first);
-                // One that holds a command itself is not looked into: they might lie within each other for ever.
+                // Redact a doubly nested command entirely, to bound the recursion.
                 let holds_another = |spec: &Spec| {
                     spec.secrets.iter().any(|secret| matches!(secret, Secret::OfCommand(_)))
                 };
@@ -49,7 +49,7 @@ fn covers(spec: &Spec, argv: Argv<'_>, position: usize) -> bool {
     spec.secrets.iter().any(|secret| secret.covers(argv, position))
 }
 
-/// The arguments of a request, whose row is `spec`, as others may see them.
+/// Returns the request's arguments with secrets redacted.
 pub fn shown<'a>(spec: &'static Spec, argv: Argv<'a>) -> impl Iterator<Item = &'a [u8]> {
     argv.iter().enumerate().map(
         move |(position, arg)| {
@@ -80,7 +80,7 @@ mod tests {
             ("hello", "HELLO 3 SETNAME auth-server", "HELLO 3 SETNAME auth-server"),
             ("hello", "HELLO 3 AUTH default pw", hello),
             ("hello", "HELLO 3 AUTH pw", "HELLO 3 AUTH (redacted)"),
-            // What looks like the word may be a value: rather one too many than one too few.
+            // A value may look like the keyword: err on the side of redacting.
             (
                 "hello",
                 "HELLO 3 SETNAME auth AUTH default pw",
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(named, ["acl|dryrun", "cairn.in"]);
     }
 
-    /// A command that comes later must say where its secrets are.
+    /// Ensures that new commands declare their secrets.
     #[test]
     fn a_row_with_a_password_says_where_it_is() {
         fn has_password(args: &[Arg]) -> bool {

@@ -1,4 +1,4 @@
-//! What a row of the command table says.
+//! The columns of the command table.
 
 pub use super::execution::{
     AnsweredBy, ChangedKeys, Effort, Merge, Shards, Space, Timing, ValueType,
@@ -22,7 +22,7 @@ macro_rules! bits {
             /// Each bit with Redis's name for it, in the order in which Redis reports them.
             pub const NAMES: &'static [(Self, &'static str)] = &[$((Self::$bit, $text)),*];
 
-            /// Both sets together.
+            /// Returns the union.
             #[must_use]
             pub const fn or(self, other: Self) -> Self {
                 Self(self.0 | other.0)
@@ -72,7 +72,7 @@ bits! {
         PUBSUB = "pubsub",
         /// Not for scripts.
         NOSCRIPT = "noscript",
-        /// May wait.
+        /// May block.
         BLOCKING = "blocking",
         /// Allowed while loading.
         LOADING = "loading",
@@ -82,7 +82,7 @@ bits! {
         SKIP_MONITOR = "skip_monitor",
         /// Not logged as slow.
         SKIP_SLOWLOG = "skip_slowlog",
-        /// Allowed of a slot that is on its way to this node.
+        /// Allowed on a slot that this node is importing.
         ASKING = "asking",
         /// Constant or logarithmic time.
         FAST = "fast",
@@ -138,9 +138,9 @@ bits! {
         FAST = "fast",
         /// Commands that are not fast.
         SLOW = "slow",
-        /// May wait.
+        /// May block.
         BLOCKING = "blocking",
-        /// To be given with care.
+        /// Potentially dangerous.
         DANGEROUS = "dangerous",
         /// About the connection.
         CONNECTION = "connection",
@@ -156,7 +156,7 @@ bits! {
 }
 
 bits! {
-    /// What a command does with a key. Source: the key specifications page.
+    /// How a command accesses a key. Source: the key specifications page.
     KeyFlags(u16) {
         /// Reads the value.
         RO = "RO",
@@ -188,28 +188,28 @@ bits! {
 pub enum Begin {
     /// At this argument; the name is argument 0.
     Index(u16),
-    /// After the option that is this word. What another option is about is none, whatever it says.
+    /// After this keyword. Another option's value never counts as the keyword.
     Keyword {
         /// The word, in upper case.
         word: &'static str,
-        /// Where clients are told to look for the word, from the end when negative.
+        /// The search start reported to clients; from the end if negative.
         from: i16,
         /// Where options begin.
         first: u16,
-        /// The others, in upper case, each with the number of its arguments.
+        /// The other options, in upper case, each with its argument count.
         others: &'static [(&'static str, u16)],
     },
-    /// Behind the STORE of SORT, which may stand anywhere. Clients are told that it is unknown.
+    /// After SORT's STORE, which may appear anywhere. Reported to clients as unknown.
     SortStore,
-    /// Behind the last STORE or STOREDIST of GEORADIUS, if that is this word. Clients are told to look for
-    /// the first.
+    /// After the last STORE or STOREDIST of GEORADIUS, if that is this word. Reported to clients as
+    /// a search for the first.
     GeoStore {
         /// The word, in upper case.
         word: &'static str,
         /// Where options begin.
         from: u16,
     },
-    /// No specification can say.
+    /// Not expressible as a key specification.
     Unknown,
 }
 
@@ -225,11 +225,11 @@ pub enum Find {
         /// With `last` -1: only the first 1/limit of the arguments; 0 and 1 mean all.
         limit: u16,
     },
-    /// An argument counts them.
+    /// A `numkeys` argument gives the count.
     Count {
-        /// Where the count stands, relative to where the keys start.
+        /// Offset of the count from the start position.
         count: u16,
-        /// Where the first key stands, relative to the same place.
+        /// Offset of the first key from the start position.
         first: u16,
         /// Arguments from one key to the next.
         step: u16,
@@ -238,16 +238,16 @@ pub enum Find {
     Unknown,
 }
 
-/// Flags of a key that the other arguments decide.
+/// Key flags that depend on the other arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByOption {
-    /// What decides, with the flags where that is so: the first that holds counts.
+    /// Conditions and their flags. The first match wins.
     pub cases: &'static [(When, KeyFlags)],
-    /// The flags where none does.
+    /// The flags if no condition matches.
     pub otherwise: KeyFlags,
 }
 
-/// What may be so of the arguments from one on.
+/// A condition on a request's trailing arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     /// This option is among them.
@@ -257,7 +257,7 @@ pub enum When {
         /// Where options begin.
         from: u16,
     },
-    /// They are nothing but such words, each with so many arguments behind it.
+    /// They consist only of these keywords, each followed by the given number of arguments.
     Only {
         /// The words, in upper case.
         words: &'static [(&'static str, u16)],
@@ -269,15 +269,15 @@ pub enum When {
 /// One group of keys among the arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
-    /// What is done with the keys.
+    /// How the keys are accessed.
     pub flags: KeyFlags,
     /// Where they start.
     pub begin: Begin,
-    /// Where they go on.
+    /// How to find them from the start position.
     pub find: Find,
     /// A remark for COMMAND INFO, or empty.
     pub notes: &'static str,
-    /// What is done with the keys once the arguments are known, if that differs.
+    /// Argument-dependent flags, if any, which override `flags`.
     pub by_option: Option<ByOption>,
 }
 
@@ -296,7 +296,7 @@ impl KeySpec {
         Self { flags, begin: Begin::Index(count), find, notes: "", by_option: None }
     }
 
-    /// Keys after the argument `count`, which says how many, each with a value behind it.
+    /// Key-value pairs after the `numkeys` argument at position `count`.
     #[must_use]
     pub const fn counted_pairs(count: u16, flags: KeyFlags) -> Self {
         let find = Find::Count { count: 0, first: 1, step: 2 };
@@ -315,21 +315,21 @@ impl KeySpec {
         Self { begin: Begin::SortStore, ..Self::unknown(flags) }
     }
 
-    /// The destination of GEORADIUS, if it stands behind this word; `from` is where options begin.
+    /// The destination of GEORADIUS, if it follows `word`; `from` is where options begin.
     #[must_use]
     pub const fn geo_store(word: &'static str, from: u16, flags: KeyFlags) -> Self {
         let begin = Begin::GeoStore { word, from };
         Self { begin, ..Self::range(0, 0, 1, flags) }
     }
 
-    /// The same, an option deciding what is done with the keys.
+    /// Makes the flags depend on the arguments.
     #[must_use]
     pub const fn by_option(mut self, by_option: ByOption) -> Self {
         self.by_option = Some(by_option);
         self
     }
 
-    /// The same with a remark.
+    /// Adds a note for COMMAND INFO.
     #[must_use]
     pub const fn notes(mut self, notes: &'static str) -> Self {
         self.notes = notes;
@@ -352,22 +352,22 @@ pub enum Reply {
     Array,
     /// A map (RESP2: a flat array).
     Map,
-    /// Text for people (RESP3: a verbatim string).
+    /// Human-readable text (RESP3: a verbatim string).
     Verbatim,
 }
 
-/// The chapter of the documentation that a command stands in. It decides no behaviour.
+/// A command's documentation group. It does not affect behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
     /// Strings.
     String,
-    /// Strings as rows of bits.
+    /// Bitmaps.
     Bitmap,
-    /// Counts of different elements.
+    /// HyperLogLogs.
     HyperLogLog,
     /// Sorted sets.
     SortedSet,
-    /// Positions in sorted sets.
+    /// Geospatial indexes.
     Geo,
     /// Keys of any type.
     Generic,
@@ -387,7 +387,7 @@ pub enum Group {
     Suggestion,
     /// Indexes over keys.
     Search,
-    /// Several commands as one.
+    /// Transactions.
     Transactions,
     /// Publish and subscribe.
     PubSub,
@@ -399,9 +399,9 @@ pub enum Group {
     Scripting,
     /// Redis Cluster.
     Cluster,
-    /// What only Cairn has.
+    /// Cairn-specific commands.
     Cairn,
-    /// Operations a node proposes to itself.
+    /// Internal operations, which only nodes propose.
     Internal,
 }
 
@@ -443,24 +443,24 @@ struct NewerForm {
     is_newer: fn(Argv<'_>) -> bool,
 }
 
-/// What COMMAND DOCS says of a command.
+/// A command's COMMAND DOCS entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
     /// One sentence.
     pub summary: &'static str,
-    /// The Redis version that brought it.
+    /// The Redis version that introduced it.
     pub since: &'static str,
     /// Cost in O notation; empty for containers.
     pub complexity: &'static str,
     /// Since when it is deprecated and what replaces it.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// Whether it is a command for the server's makers.
+    /// Whether it is an internal system command.
     pub syscmd: bool,
     /// Version and change.
     pub history: &'static [(&'static str, &'static str)],
     /// The arguments.
     pub args: &'static [Arg],
-    /// What its HELP says of its subcommands.
+    /// The HELP lines for its subcommands.
     pub help: &'static [&'static str],
 }
 
@@ -516,7 +516,7 @@ pub struct Arg {
     pub key_spec: i16,
     /// The word that precedes it (or is it), or empty.
     pub token: &'static str,
-    /// The version that brought it, or empty.
+    /// The version that introduced it, or empty.
     pub since: &'static str,
     /// The version that deprecated it, or empty.
     pub deprecated_since: &'static str,
@@ -526,7 +526,7 @@ pub struct Arg {
     pub multiple: bool,
     /// The word is repeated too.
     pub multiple_token: bool,
-    /// What it is made of.
+    /// The nested arguments.
     pub args: &'static [Arg],
 }
 
@@ -626,7 +626,7 @@ impl Arg {
     }
 }
 
-/// A row: everything that is known of a command but what it does.
+/// A row of the command table: all of a command's metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
     /// Its number.
@@ -637,7 +637,7 @@ pub struct Spec {
     pub parent: Option<CommandId>,
     /// Where the name without its container starts.
     short_from: u8,
-    /// How many arguments, the name (and that of the container) included; negative: at least so many.
+    /// Argument count, including the command and container names; -N means at least N.
     pub arity: i16,
     /// Its flags; WRITE, READONLY and BLOCKING follow from `answered_by`.
     pub flags: Flags,
@@ -645,42 +645,43 @@ pub struct Spec {
     pub categories: Categories,
     /// Where its keys are.
     pub keys: &'static [KeySpec],
-    /// The position of the first member that it is about, of the collection at its first key; 0: it is about none.
+    /// Position of the first argument that names a member of the first key's collection; 0 if none.
     pub member: u8,
-    /// Where all arguments behind the key name members: the distance from one to the next. Else 0.
+    /// The stride between members, if all arguments after the key list members; otherwise 0.
     pub member_step: u8,
-    /// Where its secrets are, which are shown to nobody.
+    /// The arguments to redact.
     pub secrets: &'static [Secret],
-    /// Hints to clients that spread commands over nodes.
+    /// Command tips for cluster clients.
     pub tips: &'static [&'static str],
     /// The usual shape of the reply.
     pub reply: Reply,
-    /// Its chapter in COMMAND DOCS. Nothing else depends on it.
+    /// Its group in COMMAND DOCS. Nothing else depends on it.
     pub group: Group,
     /// The type of its keys' values, which the table sets for a whole family of rows.
     pub value_type: ValueType,
-    /// It is about the record of use, which only the leader has whole.
+    /// Whether it uses access metadata, which is complete only on the leader.
     pub is_about_use: bool,
-    /// It names no key, and answers with names of its database's keys.
+    /// Whether it takes no key and returns key names of its database.
     lists_keys: bool,
-    /// Who answers it.
+    /// The component that handles it.
     pub answered_by: AnsweredBy,
-    /// What space it takes in the pool.
+    /// How it allocates or frees pool space.
     pub space: Space,
-    /// What the time grows with that the engine takes for it.
+    /// The quantity that its execution time grows with.
     pub effort: Effort,
     /// Which keys it changes.
     pub changes: ChangedKeys,
-    /// Which shards it concerns.
+    /// How it is routed to shards.
     pub shards: Shards,
     /// When the server answers it.
     pub timing: Timing,
-    /// The version of the engine that brought it. A cluster takes a newer write once every member has that.
+    /// The engine version that introduced it. A cluster accepts a write only once every member
+    /// supports that version.
     pub engine_version: u16,
-    /// The engine version with which it does more. Its entry asks for that where every member has it, and for no more
-    /// than [`engine_version`](Spec::engine_version) else; 0 for none.
+    /// An engine version that extends its behaviour, or 0. Its entry uses that version if every
+    /// member supports it, and otherwise [`engine_version`](Spec::engine_version).
     pub better_with: u16,
-    /// Which of its forms came later, if some did.
+    /// Forms that need a newer engine, if any.
     newer_forms: [Option<NewerForm>; 2],
     /// It is an internal operation that a node sends for a client.
     is_for_client: bool,
@@ -688,12 +689,12 @@ pub struct Spec {
     for_tenants: Option<bool>,
     /// Whether rows with subcommands follow.
     pub has_subcommands: bool,
-    /// What COMMAND DOCS says.
+    /// Its COMMAND DOCS entry.
     pub docs: Docs,
 }
 
 impl Spec {
-    /// A command that only reads. Flags, keys and words are added by the methods below.
+    /// A read-only command. The builder methods below add flags, keys and docs.
     #[must_use]
     pub const fn read(
         id: CommandId,
@@ -706,8 +707,8 @@ impl Spec {
         Self { effort, ..row }.flags(Flags::READONLY)
     }
 
-    /// A command that goes through the log. It changes the keys it names; one that names none says with
-    /// [`Spec::changes`] what it changes.
+    /// A command that goes through the log and changes its keys. A keyless write must declare its
+    /// changes with [`Spec::changes`].
     #[must_use]
     pub const fn write(
         id: CommandId,
@@ -734,15 +735,15 @@ impl Spec {
         Self { timing, ..row }.flags(Flags::NONE)
     }
 
-    /// A command that waits until there is something for it. What it takes of the pool, how long it runs
-    /// and what it changes is said by the row of the operation that is tried for it.
+    /// A blocking command. Its space usage, cost and changed keys come from the row of its
+    /// non-blocking operation.
     #[must_use]
     pub const fn blocking(id: CommandId, name: &'static str, arity: i16, shards: Shards) -> Self {
         let row = Self::new(id, name, arity, AnsweredBy::Attempt, shards);
         row.flags(Flags::WRITE.or(Flags::BLOCKING))
     }
 
-    /// A command that executes a script, or changes or tells which there are.
+    /// A command that runs, manages or lists scripts.
     #[must_use]
     pub const fn script(id: CommandId, name: &'static str, arity: i16) -> Self {
         Self::new(id, name, arity, AnsweredBy::Script, Shards::One).flags(Flags::NONE)
@@ -755,7 +756,7 @@ impl Spec {
         Self { effort: Effort::Long, ..row }.flags(Flags::NONE)
     }
 
-    /// A command about the script that is being executed, which it does not wait for.
+    /// A command that targets the running script, and so does not wait for it.
     #[must_use]
     pub const fn about_scripts(id: CommandId, name: &'static str, arity: i16) -> Self {
         Self::new(id, name, arity, AnsweredBy::Read, Shards::One).flags(Flags::NONE)
@@ -837,21 +838,21 @@ impl Spec {
         self.with_implied_categories()
     }
 
-    /// Where the keys are.
+    /// Sets the key specifications.
     #[must_use]
     pub const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
         self.keys = keys;
         self
     }
 
-    /// Which keys it changes though it names none.
+    /// Declares the keys that a keyless command changes.
     #[must_use]
     pub const fn changes(mut self, changes: ChangedKeys) -> Self {
         self.changes = changes;
         self
     }
 
-    /// Which version of the engine brought it, if not the first.
+    /// Sets the engine version that introduced the command; the default is 1.
     #[must_use]
     pub const fn engine_version(mut self, version: u16) -> Self {
         self.engine_version = version;
@@ -865,7 +866,8 @@ impl Spec {
         self
     }
 
-    /// Gives tenants an operator's command, which then sees only what is theirs, or keeps another from them.
+    /// Overrides tenant access: allows an admin command, scoped to the tenant, or denies an
+    /// ordinary one.
     #[must_use]
     pub const fn for_tenants(mut self, is_allowed: bool) -> Self {
         self.for_tenants = Some(is_allowed);
@@ -881,14 +883,14 @@ impl Spec {
         }
     }
 
-    /// Sets with which engine it does more.
+    /// Sets the engine version that extends the command's behaviour.
     pub const fn better_with(mut self, version: u16) -> Self {
         self.better_with = version;
         self
     }
 
-    /// Which version of the engine brought the forms that `is_newer` tells from the older ones, by an option
-    /// say. Older builds answer an error to those, and would have other data afterwards.
+    /// Requires engine `version` for the forms that `is_newer` detects, such as a new option. Older
+    /// builds would reject them, and their replicas would diverge.
     #[must_use]
     pub const fn newer_form(mut self, version: u16, is_newer: fn(Argv<'_>) -> bool) -> Self {
         assert!(self.newer_forms[1].is_none(), "a row has two newer forms at most");
@@ -897,7 +899,7 @@ impl Spec {
         self
     }
 
-    /// The engine that a request needs.
+    /// Returns the minimum engine version for a request.
     #[must_use]
     #[inline]
     pub fn engine_version_of(&self, argv: Argv<'_>) -> u16 {
@@ -906,7 +908,7 @@ impl Spec {
         forms.fold(self.engine_version, |version, form| version.max(form.version))
     }
 
-    /// The same for a command in that database.
+    /// Returns the minimum engine version for a request in database `db`.
     #[must_use]
     #[inline]
     pub fn engine_version_in(&self, db: u64, argv: Argv<'_>) -> u16 {
@@ -918,7 +920,7 @@ impl Spec {
         self.engine_version_of(argv).max(of_database)
     }
 
-    /// Where passwords are among the arguments.
+    /// Sets the arguments to redact.
     #[must_use]
     pub const fn secrets(mut self, secrets: &'static [Secret]) -> Self {
         self.secrets = secrets;
@@ -932,14 +934,14 @@ impl Spec {
         self
     }
 
-    /// The position of the first member that it is about, where no options stand before it.
+    /// Sets the position of the first member argument, assuming that no options precede it.
     #[must_use]
     pub const fn member(mut self, position: u8) -> Self {
         self.member = position;
         self
     }
 
-    /// Behind its key, a member stands at every `step` arguments.
+    /// Declares a member at every `step` arguments after the key.
     #[must_use]
     pub const fn member_step(mut self, step: u8) -> Self {
         self.member_step = step;
@@ -953,7 +955,7 @@ impl Spec {
         self
     }
 
-    /// Its group, and the Redis version that brought it.
+    /// Sets the group, and the Redis version that introduced the command.
     #[must_use]
     pub const fn about(mut self, group: Group, since: &'static str) -> Self {
         self.group = group;
@@ -961,7 +963,7 @@ impl Spec {
         self
     }
 
-    /// What it does, in one sentence.
+    /// Sets the one-sentence summary.
     #[must_use]
     pub const fn summary(mut self, summary: &'static str) -> Self {
         self.docs.summary = summary;
@@ -982,7 +984,7 @@ impl Spec {
         self
     }
 
-    /// A command for the server's makers.
+    /// Marks an internal system command.
     #[must_use]
     pub const fn syscmd(mut self) -> Self {
         self.docs.syscmd = true;
@@ -1003,7 +1005,7 @@ impl Spec {
         self
     }
 
-    /// What its HELP says of its subcommands, from [`help`](super::help).
+    /// Sets the HELP lines, from [`help`](super::help).
     #[must_use]
     pub const fn help(mut self, lines: &'static [&'static str]) -> Self {
         self.docs.help = lines;
@@ -1026,7 +1028,7 @@ impl Spec {
             }
             i += 1;
         }
-        // Whoever may read may not execute scripts for that.
+        // Read permission must not grant script execution.
         if self.categories.contains(Categories::SCRIPTING) {
             self.categories = Categories(self.categories.0 & !Categories::READ.0);
         }
@@ -1045,14 +1047,14 @@ impl Spec {
         self.name.split_at(self.short_from as usize).1
     }
 
-    /// Says that it is about the record of use.
+    /// Marks a command that uses access metadata.
     #[must_use]
     pub const fn about_use(mut self) -> Self {
         self.is_about_use = true;
         self
     }
 
-    /// Says that it answers with names of its database's keys.
+    /// Marks a command that returns key names of its database.
     #[must_use]
     pub const fn listing_keys(mut self) -> Self {
         self.lists_keys = true;
@@ -1073,8 +1075,8 @@ impl Spec {
         matches!(self.answered_by, AnsweredBy::Write)
     }
 
-    /// Whether what it does may have to be known to replicas, by the words of Redis: writes, what may hold some,
-    /// and messages.
+    /// Whether Redis would consider it replicable: writes, commands that may contain writes, and
+    /// published messages.
     #[must_use]
     pub const fn may_replicate(&self) -> bool {
         self.is_write()
@@ -1088,7 +1090,8 @@ impl Spec {
         self.id.number() as usize >= super::table::FIRST_INTERNAL
     }
 
-    /// Whether a write only takes parts out of a value, or changes them without asking for room.
+    /// Whether a write only removes or changes parts of a value, without being subject to the
+    /// memory limit.
     #[must_use]
     pub const fn shrinks_in_place(&self) -> bool {
         let has_parts = matches!(self.space, Space::Less)
@@ -1096,8 +1099,8 @@ impl Spec {
         has_parts && !self.flags.contains(Flags::DENYOOM)
     }
 
-    /// Whether it is a node's own work on the shard that it is proposed to. Any other command is refused where its
-    /// keys or its database are not.
+    /// Whether it is internal maintenance on the shard that it is proposed to. Any other command is
+    /// rejected by a shard that does not own its keys or database.
     #[must_use]
     pub const fn is_upkeep(&self) -> bool {
         self.is_internal() && !self.is_for_client

@@ -1,4 +1,4 @@
-//! The body and the samples for the payloads of messages between nodes.
+//! The fuzz target and sample generator for node-to-node payloads.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::cluster::message::{Forward, ForwardKind, Forwarded};
 use crate::cluster::{feed, pubsub, several};
 use crate::ids::{LogIndex, ShardId};
 
-/// Every decoder gets the bytes. The value that one finds is found again after it has been written.
+/// Feeds the input to every decoder. Any value that decodes must round-trip.
 pub fn payloads(data: &[u8]) {
     let [first, second, rest @ ..] = data else { return };
     let bytes = Bytes::copy_from_slice(rest);
@@ -57,7 +57,7 @@ fn published(bytes: &[u8], piece_bytes: usize) -> Result<Vec<pubsub::Item>, pubs
     Ok(found)
 }
 
-/// A sound payload of any kind.
+/// Generates a valid payload of a random kind.
 pub fn sample_payload(rng: &mut Rng) -> Vec<u8> {
     let (bytes, number, count) = (Bytes::from(rng.bytes(20)), rng.next_u64(), rng.below(4));
     let artifact = Artifact { id: ArtifactId([7; 16]), len_bytes: number, crc32: 9 };

@@ -5,13 +5,13 @@
 //! Source: Florian Loitsch, "Printing Floating-Point Numbers Quickly and Accurately with Integers",
 //! 2010; which of the powers that would do is taken is Redis's choice.
 
-/// The digits of a positive finite double, and the power of ten that the last one counts.
+/// Returns the digits of a positive finite double, and the decimal exponent of the last digit.
 pub(super) fn digits(value: f64) -> (Vec<u8>, i32) {
     let (value, lower, upper) = with_neighbours(value);
     let power = power_for(upper.exponent);
     let ten = Scaled { fraction: POWERS[power], exponent: power_exponent(power) };
     let (value, mut lower, mut upper) = (value.times(ten), lower.times(ten), upper.times(ten));
-    // Products are off by less than one: what lies between these is safe.
+    // The products are off by less than one ulp, so narrow the interval to stay safe.
     lower.fraction += 1;
     upper.fraction -= 1;
     let window = Window {
@@ -32,7 +32,7 @@ struct Scaled {
 }
 
 impl Scaled {
-    /// The same with the highest bit set.
+    /// Shifts the fraction until its highest bit is set.
     fn normalised(self) -> Self {
         self.shifted_up(self.fraction.leading_zeros())
     }
@@ -49,7 +49,8 @@ impl Scaled {
     }
 }
 
-/// The double, and the places half-way to its neighbours below and above, all of one exponent.
+/// Returns the double and its lower and upper boundaries (the midpoints to its neighbours), with a
+/// common exponent.
 fn with_neighbours(value: f64) -> (Scaled, Scaled, Scaled) {
     const HIDDEN: u64 = 1 << 52;
     let bits = value.to_bits();
@@ -64,20 +65,20 @@ fn with_neighbours(value: f64) -> (Scaled, Scaled, Scaled) {
     (Scaled { fraction, exponent }.normalised(), lower, upper)
 }
 
-/// Where digits may stop: anywhere between two places around the value. All are fixed-point numbers
-/// with the same `point` bits behind it.
+/// The rounding interval in which digit generation may stop. Values are fixed-point, with `point`
+/// fractional bits.
 struct Window {
     upper: u64,
-    /// How far the value lies below the upper place.
+    /// Distance from the value to the upper boundary.
     value_below: u64,
-    /// How far the lower place lies below the upper one.
+    /// Distance from the lower boundary to the upper one.
     lower_below: u64,
     point: u32,
 }
 
 impl Window {
-    /// As few digits as bring the number into the window from below, the last one then moved towards
-    /// the value; and the power of ten it counts.
+    /// Generates the fewest digits that fall within the interval, and rounds the last towards the
+    /// value. Also returns its decimal exponent.
     fn digits(&self) -> (Vec<u8>, i32) {
         let one = 1u64 << self.point;
         let (mut whole, mut rest) = (self.upper >> self.point, self.upper & (one - 1));
@@ -117,8 +118,8 @@ fn push_digit(digits: &mut Vec<u8>, digit: u64) {
     }
 }
 
-/// Lowers the last digit, which counts `unit`, for as long as that brings the number, now `left`
-/// below the upper place, closer to the value and leaves it in the window.
+/// Decrements the last digit, of weight `unit`, while that moves the number closer to the value and
+/// keeps it in the interval. `left` is its distance below the upper boundary.
 fn approach(digits: &mut [u8], lower_below: u64, mut left: u64, unit: u64, value_below: u64) {
     let Some(last) = digits.last_mut() else { return };
     while left < value_below
@@ -130,7 +131,7 @@ fn approach(digits: &mut [u8], lower_below: u64, mut left: u64, unit: u64, value
     }
 }
 
-/// The power of ten of the first entry of [`POWERS`], and from one to the next.
+/// The decimal exponent of the first entry of [`POWERS`], and the step between entries.
 const POWER_FIRST: i32 = -348;
 const POWER_STEP: i32 = 8;
 
@@ -153,7 +154,7 @@ fn power_of_ten(power: usize) -> i32 {
     POWER_FIRST + power as i32 * POWER_STEP
 }
 
-/// The exponent of two beside the fraction.
+/// Returns the binary exponent of a cached power.
 fn power_exponent(power: usize) -> i32 {
     // 1741647 / 2^19 is the binary logarithm of ten, near enough for these powers.
     ((power_of_ten(power) * 1_741_647) >> 19) - 63
@@ -268,7 +269,7 @@ mod tests {
             (2.2250738585072014e-308, "22250738585072014e-324"),
             (1.7976931348623157e308, "17976931348623157e292"),
             (9007199254740993.0, "9007199254740992e0"),
-            // Where the shortest would do with a digit less, or with another.
+            // Cases where Grisu2 differs from the shortest representation.
             (29682.21659308372, "29682216593083722e-12"),
             (9.454282603214435e234, "9454282603214436e219"),
             (1e23, "9999999999999999e7"),

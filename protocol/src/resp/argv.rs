@@ -1,8 +1,8 @@
-//! The arguments of one request, borrowed from wherever its bytes lie.
+//! A borrowed view of one request's arguments.
 
 use std::ops::Index;
 
-/// A piece of a buffer. 32 bits: no buffer that is decoded exceeds `Limits::max_query_bytes`.
+/// A range of a buffer. 32 bits suffice: no decoded buffer exceeds `Limits::max_query_bytes`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) start: u32,
@@ -10,7 +10,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// The same place counted from `start`, which lies before it.
+    /// Returns the span relative to `start`, which must not be after it.
     pub(crate) fn relative_to(self, start: u32) -> Self {
         Self { start: self.start - start, end: self.end - start }
     }
@@ -26,7 +26,7 @@ pub struct Argv<'a> {
 
 #[derive(Clone, Copy)]
 enum Repr<'a> {
-    /// Pieces of a receive buffer.
+    /// Ranges of a receive buffer.
     Spans { buf: &'a [u8], spans: &'a [Span] },
     /// The body of an operation: cumulative ends, then the bytes.
     Encoded { ends: &'a [[u8; 4]], bytes: &'a [u8] },
@@ -34,7 +34,7 @@ enum Repr<'a> {
     Slices(&'a [&'a [u8]]),
 }
 
-/// In an operation's table of ends: this argument is the id of a staged one.
+/// Set in an operation's end offset if the argument is a stage id.
 pub(crate) const STAGED_BIT: u32 = 1 << 31;
 
 impl<'a> Argv<'a> {
@@ -46,7 +46,8 @@ impl<'a> Argv<'a> {
         Self { repr: Repr::Spans { buf, spans }, first: 0 }
     }
 
-    /// The caller has checked that the ends rise and that the last is the length of `bytes`.
+    /// The caller has checked that the end offsets never decrease and that the last equals
+    /// `bytes.len()`.
     pub(crate) fn encoded(ends: &'a [[u8; 4]], bytes: &'a [u8]) -> Self {
         Self { repr: Repr::Encoded { ends, bytes }, first: 0 }
     }
@@ -161,7 +162,7 @@ impl Index<usize> for Argv<'_> {
     /// Argument `i`.
     ///
     /// # Panics
-    /// When there are not so many: for positions that the arity has checked. Others use `get`.
+    /// If `i` is out of range. Use `get` for positions that the arity check does not cover.
     #[inline]
     fn index(&self, i: usize) -> &[u8] {
         match self.get(i) {

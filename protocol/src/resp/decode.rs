@@ -1,7 +1,7 @@
-//! Reading requests: resumable, without copying, without recursion, bounded.
+//! The request decoder: incremental, zero-copy, non-recursive and bounded.
 //!
-//! Source: the RESP specification; what is tolerated (a terminator that is not checked, empty
-//! requests) and how refusals are worded is what Redis 7.2 does.
+//! Source: the RESP specification. Its leniency (unchecked terminators, empty requests) and error
+//! texts follow Redis 7.2.
 
 use std::fmt;
 
@@ -10,12 +10,12 @@ use super::inline;
 use super::limits::Limits;
 use crate::number::parse_i64;
 
-/// Why a peer's bytes are refused. The connection is closed after the reply.
+/// A protocol violation by the peer. The connection is closed after the error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// The count of arguments is no integer or too large.
+    /// The argument count is not an integer, or is too large.
     InvalidMultibulkLength,
-    /// The length of an argument is no integer, negative or too large.
+    /// An argument's length is not an integer, is negative or is too large.
     InvalidBulkLength,
     /// An argument does not start with `$`.
     ExpectedBulk(u8),
@@ -23,17 +23,17 @@ pub enum ProtocolError {
     UnauthenticatedMultibulk,
     /// A longer argument than allowed before AUTH.
     UnauthenticatedBulk,
-    /// An inline request that does not end.
+    /// An inline request exceeds the line length limit.
     InlineTooLong,
     /// A quote that is not closed, or that is followed by more than a space.
     UnbalancedQuotes,
-    /// A count of arguments that does not end.
+    /// The argument count line exceeds the line length limit.
     MultibulkCountTooLong,
-    /// A length of an argument that does not end.
+    /// A bulk length line exceeds the line length limit.
     BulkCountTooLong,
     /// The request as a whole exceeds `Limits::max_query_bytes`.
     QueryTooLong,
-    /// The peer speaks TLS, which is not spoken here.
+    /// The peer sent a TLS handshake to a plaintext port.
     Tls,
 }
 
@@ -61,10 +61,11 @@ impl fmt::Display for ProtocolError {
 
 impl std::error::Error for ProtocolError {}
 
-/// How a connection under TLS begins: a handshake, and the version (RFC 8446, section 5.1).
+/// The first bytes of a TLS connection: handshake record type and major version (RFC 8446, section
+/// 5.1).
 const TLS_HANDSHAKE: [u8; 2] = [22, 3];
 
-/// The complete requests found in a buffer: where their arguments lie. Reusable.
+/// The argument positions of the complete requests in a buffer. Reusable.
 #[derive(Debug, Default)]
 pub struct Frames {
     /// Arguments of all requests, one after the other.
@@ -84,13 +85,14 @@ struct Request {
 }
 
 impl Frames {
-    /// Room for nothing yet.
+    /// Creates an empty list, without allocating.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Forgets the requests, keeps the room (up to a bound: one huge request is not remembered).
+    /// Removes all requests. Keeps the allocations up to a limit, so one huge request does not pin
+    /// memory.
     pub fn clear(&mut self) {
         const KEPT_SPANS: usize = 16 << 10;
         const KEPT_BYTES: usize = 64 << 10;
@@ -125,8 +127,8 @@ impl Frames {
         self.whole(i, buf).slice_from(self.requests[i].hidden.into())
     }
 
-    /// Has [`Frames::argv`] leave out the first arguments of each request, as many as `prefix_len` says of it. One must
-    /// be left.
+    /// Makes [`Frames::argv`] skip the first `prefix_len` arguments of each request. At least one
+    /// argument must remain.
     #[inline]
     pub fn hide_prefixes(&mut self, buf: &[u8], prefix_len: impl Fn(Argv<'_>) -> usize) {
         for i in 0..self.requests.len() {
@@ -193,11 +195,11 @@ impl Pending {
     }
 }
 
-/// What one attempt at a request gave.
+/// The result of trying to decode one request.
 enum Step {
-    /// A request that ends here.
+    /// A request that ends at this offset.
     Complete(usize),
-    /// Nothing to answer, up to here: an empty line or array.
+    /// An empty line or array that ends at this offset. It gets no reply.
     Empty(usize),
     /// More bytes are needed.
     Incomplete,
@@ -210,7 +212,7 @@ impl RequestDecoder {
         Self { limits, pending: Pending::default(), spans: Vec::new(), failed: None }
     }
 
-    /// Changes the limits, as AUTH does; what is read from now on obeys them.
+    /// Changes the limits for all further input, as after AUTH.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
@@ -233,7 +235,7 @@ impl RequestDecoder {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        // Spans are 32 bits; what lies beyond waits for the next call.
+        // Spans are 32 bits, so any excess waits for the next call.
         let buf = &buf[..buf.len().min(u32::MAX as usize)];
         let mut start = 0;
         while start < buf.len() && frames.len() < max_requests {
@@ -249,9 +251,9 @@ impl RequestDecoder {
         Ok(start)
     }
 
-    /// How many more bytes the request at the front needs at least, as far as is known: so that a
-    /// large argument is received into room for all of it. The caller bounds what it reserves: the
-    /// peer has only claimed these bytes.
+    /// Returns a lower bound on the bytes still needed for the pending request, so that space for a
+    /// large argument can be reserved at once. The caller must cap the reservation, since the
+    /// length is untrusted.
     #[must_use]
     pub fn need_hint(&self, buffered: usize) -> usize {
         self.pending.bulk.map_or(0, |len| (self.pending.at + len + 2).saturating_sub(buffered))
@@ -290,14 +292,14 @@ impl RequestDecoder {
                 frames.finish(false);
             }
             self.pending = Pending::default();
-            // Its room may be large and is rarely needed again.
+            // Free the allocation, which may be large and is rarely needed again.
             self.spans = Vec::new();
         }
         Ok(step)
     }
 
-    /// A request of which nothing has been read yet: its spans go where they belong, and aside only
-    /// when it turns out to be incomplete.
+    /// Decodes a new request. Its spans go directly into `frames`, and move to the decoder only if
+    /// it is incomplete.
     fn fresh(
         &mut self,
         buf: &[u8],
@@ -320,7 +322,8 @@ impl RequestDecoder {
     }
 
     fn inline(&mut self, buf: &[u8], frames: &mut Frames) -> Result<Step, ProtocolError> {
-        // It would wait for an answer, and this for the end of a line.
+        // Otherwise both sides would hang: the peer waiting for a handshake reply, and we for a
+        // newline.
         if buf.starts_with(&TLS_HANDSHAKE) {
             return Err(ProtocolError::Tls);
         }
@@ -361,8 +364,8 @@ impl Step {
     }
 }
 
-/// The common case, in a fraction of [`multibulk`]'s instructions: a complete request whose numbers
-/// have up to three digits. `None` is no judgement: `multibulk` decides, and `spans` may have grown.
+/// Fast path for a complete request whose numbers have at most three digits. `None` is not an
+/// error: the caller falls back to [`multibulk`], and `spans` may have grown.
 #[inline]
 fn plain(limits: &Limits, buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usize> {
     let (count, mut at) = plain_number(buf, start, b'*')?;
@@ -398,8 +401,8 @@ fn plain_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     }
 }
 
-/// Goes on with an array of bulk strings whose first byte is `buf[start]`. Spans are positions in
-/// `buf`; what `state` remembers is relative to `start`.
+/// Resumes decoding an array of bulk strings that starts at `buf[start]`. Spans are offsets into
+/// `buf`; offsets in `state` are relative to `start`.
 fn multibulk(
     limits: &Limits,
     state: &mut Pending,
@@ -521,7 +524,7 @@ mod tests {
             .collect()
     }
 
-    /// Feeds `bytes` in pieces of `piece` bytes, as a connection would.
+    /// Feeds `bytes` in chunks of `piece` bytes, as a connection would.
     fn feed(limits: Limits, bytes: &[u8], piece: usize) -> (Requests, Result<(), ProtocolError>) {
         let mut decoder = RequestDecoder::new(limits);
         let (mut buf, mut requests, mut frames) = (Vec::new(), Vec::new(), Frames::new());

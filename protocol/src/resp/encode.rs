@@ -1,7 +1,7 @@
-//! Writing replies, in whichever protocol the connection speaks.
+//! Encodes replies in RESP2 or RESP3.
 //!
-//! Sources: the RESP specification pages; what RESP2 makes of RESP3's types is what Redis does
-//! (maps and sets become arrays, doubles become bulk strings, booleans become 0 and 1).
+//! Sources: the RESP specification pages. RESP3 types are downgraded to RESP2 as in Redis: maps and
+//! sets become arrays, doubles become bulk strings, and booleans become 0 and 1.
 
 use super::Proto;
 use crate::error::WireError;
@@ -23,7 +23,8 @@ impl<'a> Writer<'a> {
         Self { out: Some(buf), proto }
     }
 
-    /// Drops everything: for replicas and for replay, where nobody waits for a reply.
+    /// Returns a writer that discards all output: for followers and log replay, where no client
+    /// awaits a reply.
     #[must_use]
     pub fn suppressed() -> Writer<'static> {
         Writer { out: None, proto: Proto::Resp2 }
@@ -48,13 +49,13 @@ impl<'a> Writer<'a> {
         self.out.as_ref().map_or(0, |out| out.len())
     }
 
-    /// What was written since the buffer ended at `position`.
+    /// Returns the bytes written since `position`.
     #[must_use]
     pub fn since(&self, position: usize) -> &[u8] {
         self.out.as_ref().and_then(|out| out.get(position..)).unwrap_or_default()
     }
 
-    /// Takes back everything written since `position` was that.
+    /// Discards everything written since `position`.
     pub fn truncate_to(&mut self, position: usize) {
         if let Some(out) = &mut self.out {
             out.truncate(position);
@@ -113,7 +114,7 @@ impl<'a> Writer<'a> {
         self.header(b'$', false, len as u64);
     }
 
-    /// Bytes as they are: a piece of a bulk string, or a reply encoded before.
+    /// Raw bytes: a chunk of a bulk string, or an already encoded reply.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.put(bytes);
@@ -125,12 +126,12 @@ impl<'a> Writer<'a> {
         self.put(b"\r\n");
     }
 
-    /// No value.
+    /// A null.
     pub fn null(&mut self) {
         self.by_proto(b"$-1\r\n", b"_\r\n");
     }
 
-    /// No array: what RESP2 tells apart from no value.
+    /// A null array, which RESP2 distinguishes from a null bulk string.
     pub fn null_array(&mut self) {
         self.by_proto(b"*-1\r\n", b"_\r\n");
     }
@@ -175,7 +176,7 @@ impl<'a> Writer<'a> {
         self.double_as(&text);
     }
 
-    /// A double in digits of the caller's.
+    /// A double that the caller has already formatted.
     pub fn double_as(&mut self, text: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
@@ -262,7 +263,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Makes room for more bytes, within the [bound](fuel) of the work.
+/// Reserves capacity, within the current [fuel limits](fuel).
 #[inline]
 fn reserve(out: &mut Vec<u8>, more_bytes: usize) {
     #[cold]

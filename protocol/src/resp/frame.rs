@@ -1,8 +1,8 @@
-//! Telling replies apart that lie back to back, without reading them.
+//! Finds the boundaries of concatenated replies without decoding them.
 
 use crate::number::parse_i64;
 
-/// Where the reply ends that `bytes` begin with; None when it does not end there, or is none.
+/// Returns the length of the first reply in `bytes`, or `None` if it is incomplete or malformed.
 #[must_use]
 pub fn reply_end(bytes: &[u8]) -> Option<usize> {
     let (mut at, mut left) = (0, 1u64);
@@ -16,7 +16,7 @@ pub fn reply_end(bytes: &[u8]) -> Option<usize> {
         match kind {
             b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => {}
             b'$' | b'=' | b'!' => {
-                // A negative length stands for no string.
+                // A negative length means null.
                 if let Ok(len) = usize::try_from(count()?) {
                     at = at.checked_add(len)?.checked_add(2)?;
                 }
@@ -27,7 +27,7 @@ pub fn reply_end(bytes: &[u8]) -> Option<usize> {
             b'%' => {
                 left = left.checked_add(u64::try_from(count()?).unwrap_or(0).checked_mul(2)?)?
             }
-            // What it describes follows it.
+            // An attribute is followed by the reply that it describes.
             b'|' => {
                 let pairs = u64::try_from(count()?).unwrap_or(0);
                 left = left.checked_add(pairs.checked_mul(2)?)?.checked_add(1)?;
@@ -38,8 +38,7 @@ pub fn reply_end(bytes: &[u8]) -> Option<usize> {
     (at <= bytes.len()).then_some(at)
 }
 
-/// The elements of an array that `reply` is: their number, and their bytes back to back. None for any other
-/// reply.
+/// Returns an array reply's element count and encoded elements, or `None` for any other reply.
 #[must_use]
 pub fn elements(reply: &[u8]) -> Option<(u64, &[u8])> {
     let end = memchr::memchr(b'\n', reply)?;

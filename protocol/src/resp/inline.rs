@@ -5,9 +5,8 @@
 
 use super::argv::Span;
 
-/// Appends the words of `line` to `bytes` without quotes and escapes, and where each lies there to
-/// `spans`. False when a quote is not closed, or is followed by anything but a space. A NUL ends
-/// the line.
+/// Appends the unquoted, unescaped words of `line` to `bytes`, and their ranges to `spans`. Returns
+/// false if a quote is unclosed or followed by anything but a space. A NUL ends the line.
 #[must_use]
 pub(crate) fn split(line: &[u8], bytes: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
     let end = memchr::memchr(0, line).unwrap_or(line.len());
@@ -41,8 +40,8 @@ fn is_space(b: u8) -> bool {
     matches!(b, b' ' | b'\t'..=b'\r')
 }
 
-/// Appends the word that `line` starts with; how many bytes of the line it takes. Quotes may open
-/// within a word but must end it.
+/// Appends the first word of `line` and returns the number of bytes consumed. A quote may open
+/// within a word, but must end it.
 fn word(line: &[u8], out: &mut Vec<u8>) -> Option<usize> {
     for (i, &b) in line.iter().enumerate() {
         match b {

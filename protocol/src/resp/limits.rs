@@ -1,4 +1,4 @@
-//! How much a peer may send before it is refused.
+//! Size limits on a peer's input.
 
 /// Bounds on what is decoded. Exceeding one is a protocol error, after which the connection closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,14 +11,14 @@ pub struct Limits {
     pub max_inline_bytes: usize,
     /// Bytes of one whole request (Redis: `client-query-buffer-limit`).
     pub max_query_bytes: usize,
-    /// Aggregates within each other in a reply.
+    /// Nesting depth of aggregates in a reply.
     pub max_depth: usize,
-    /// Whether refusals say `unauthenticated`, as Redis's do before AUTH.
+    /// If false, limit errors say `unauthenticated`, as Redis's do before AUTH.
     pub authenticated: bool,
 }
 
 impl Limits {
-    /// What an authenticated client may send: Redis's defaults.
+    /// Limits for an authenticated client: Redis's defaults.
     pub const AUTHENTICATED: Self = Self {
         max_bulk_bytes: 512 << 20,
         max_args: i32::MAX as usize,
@@ -28,7 +28,7 @@ impl Limits {
         authenticated: true,
     };
 
-    /// What a client may send before AUTH: Redis's 10 arguments of 16 KiB.
+    /// Limits before AUTH: 10 arguments of 16 KiB, as in Redis.
     pub const UNAUTHENTICATED: Self =
         Self { max_bulk_bytes: 16384, max_args: 10, authenticated: false, ..Self::AUTHENTICATED };
 }

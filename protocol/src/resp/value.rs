@@ -1,8 +1,8 @@
-//! Replies as a client reads them: both protocols, resumable, without recursion, bounded.
+//! The reply decoder for RESP2 and RESP3: incremental, non-recursive and bounded.
 //!
-//! Sources: the RESP and RESP3 specifications. Streamed strings and aggregates, which no server of
-//! the family sends, are refused. Attributes are read and dropped: they describe a reply and are
-//! not part of it.
+//! Sources: the RESP and RESP3 specifications. Streamed strings and aggregates, which no
+//! Redis-compatible server sends, are rejected. Attributes are parsed and discarded, since they are
+//! not part of the reply.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use super::limits::Limits;
 use crate::error::WireError;
 use crate::number::{parse_f64, parse_i64};
 
-/// A reply. Text that is not UTF-8 is repaired: only bulk strings carry arbitrary bytes.
+/// A reply. Invalid UTF-8 in text is replaced: only bulk strings carry arbitrary bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// No value, no array.
+    /// A null, including RESP2's null bulk string and null array.
     Null,
     /// A status such as `OK`.
     Simple(String),
@@ -97,16 +97,16 @@ impl From<&WireError> for Value {
     }
 }
 
-/// Why a server's bytes are no reply. The connection is of no more use.
+/// An invalid reply. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueError {
     /// A first byte that names no type.
     UnknownType(u8),
-    /// A length, number, boolean or null that is not one, or a missing terminator.
+    /// An invalid length, number, boolean or null, or a missing terminator.
     Malformed(&'static str),
     /// More than `Limits` allows.
     TooLarge(&'static str),
-    /// Aggregates within each other beyond `Limits::max_depth`.
+    /// Aggregates nested deeper than `Limits::max_depth`.
     TooDeep,
 }
 
@@ -123,12 +123,12 @@ impl fmt::Display for ValueError {
 
 impl std::error::Error for ValueError {}
 
-/// Builds replies from what a connection receives, piece by piece: aggregates that are not complete
-/// are kept here, so their bytes need not stay in the buffer.
+/// Decodes replies incrementally. Partial aggregates are kept here, so their bytes need not stay in
+/// the buffer.
 #[derive(Debug)]
 pub struct ValueDecoder {
     limits: Limits,
-    /// Aggregates that miss elements, the outermost first.
+    /// Incomplete aggregates, outermost first.
     open: Vec<Open>,
     /// How much of the line at the front has been searched for its end.
     searched: usize,
@@ -152,7 +152,7 @@ enum Aggregate {
     Attribute,
 }
 
-/// One thing read from the front of the buffer.
+/// A complete value, or the header of an aggregate.
 enum Item {
     Value(Value),
     Open(Aggregate, usize),
@@ -198,7 +198,7 @@ impl ValueDecoder {
         Err(error)
     }
 
-    /// Puts an item where it belongs and closes what it completes.
+    /// Adds an item to the innermost aggregate and closes any that it completes.
     fn accept(&mut self, item: Item) -> Result<Option<Value>, ValueError> {
         let mut value = match item {
             Item::Open(kind, left) if left > 0 => {
@@ -266,7 +266,7 @@ impl ValueDecoder {
         }
     }
 
-    /// A string whose length stands before it.
+    /// Reads a length-prefixed string.
     fn sized(
         &self,
         kind: u8,
@@ -389,7 +389,7 @@ mod tests {
     use super::super::Proto;
     use super::*;
 
-    /// Feeds `bytes` in pieces of `piece` bytes, as a connection would.
+    /// Feeds `bytes` in chunks of `piece` bytes, as a connection would.
     fn feed(limits: Limits, bytes: &[u8], piece: usize) -> Result<Vec<Value>, ValueError> {
         let mut decoder = ValueDecoder::new(limits);
         let (mut buf, mut values) = (Vec::new(), Vec::new());

@@ -14,8 +14,8 @@ pub struct Server {
     pub stream: UnixStream,
 }
 
-/// Where the next server of this process listens: on a path of its own, for a port that was free is
-/// anybody's a moment later.
+/// Returns a unique socket path. Unlike a free port, it cannot be taken by another process in the
+/// meantime.
 fn socket_path() -> PathBuf {
     static LAST: AtomicU32 = AtomicU32::new(0);
     let (process, number) = (std::process::id(), LAST.fetch_add(1, Ordering::Relaxed));

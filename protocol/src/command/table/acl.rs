@@ -7,7 +7,7 @@ use crate::command::spec::{Arg, ArgType, Flags, Group, Reply, Shards, Spec, Timi
 
 const ANYBODY: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 const ADMIN: Flags = Flags::ADMIN.or(ANYBODY);
-/// What is said of users may hold their passwords.
+/// User arguments may contain passwords.
 const ABOUT_USERS: &[Secret] = &[Secret::From(2)];
 const USERNAME: Arg = Arg::value("username", ArgType::String);
 const BY_USERS: &str = "O(users)";

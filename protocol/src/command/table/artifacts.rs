@@ -5,7 +5,7 @@ use crate::command::spec::{
     Arg, ArgType, Categories, Flags, Group, KeyFlags, KeySpec, Shards, Spec, Timing,
 };
 
-/// The version of Cairn that brought them.
+/// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
 
 const KEY: Arg = Arg::key("key", 0);
@@ -15,7 +15,7 @@ const NX: Arg = Arg::flag("nx", "NX").optional();
 const WRITTEN: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::OW.or(KeyFlags::UPDATE))];
 const READ: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::ACCESS))];
 
-/// A command that waits for files or other nodes, so that no transaction or script can hold it.
+/// A command that waits for files or other nodes, and so is not allowed in transactions or scripts.
 const fn row(id: Id, name: &'static str, arity: i16, flags: Flags) -> Spec {
     Spec::server(id, name, arity, Timing::InTurn, Shards::One)
         .flags(flags.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))

@@ -1,10 +1,9 @@
-//! Rows of the commands about what other clients do: who keeps what it has read, who waits, who is shown
-//! what is executed.
+//! Rows of client tracking, CLIENT PAUSE and MONITOR.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Reply, Shards, Spec, Timing};
 
-/// What the subcommands of CLIENT have in common.
+/// The flags shared by CLIENT subcommands.
 const OF_CLIENT: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 
 pub(super) const ROWS: &[Spec] = &[

@@ -1,6 +1,6 @@
-//! Rows of the commands on strings as rows of bits.
+//! Rows of the bitmap commands.
 //!
-//! Those that only read ask for a newer engine too: a transaction takes them into the log.
+//! The reads need a newer engine too, because a transaction puts them in the log.
 
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -9,7 +9,7 @@ use crate::command::spec::{
     Space, Spec, When,
 };
 
-/// In what BITCOUNT and BITPOS count.
+/// The range unit of BITCOUNT and BITPOS.
 const UNIT: Arg = Arg::one_of("unit", &[Arg::flag("byte", "BYTE"), Arg::flag("bit", "BIT")])
     .since("7.0.0")
     .optional();
@@ -191,7 +191,7 @@ pub(super) const ROWS: &[Spec] = &[
         .engine_version(2),
 ];
 
-/// What reads a field.
+/// The GET operation of BITFIELD.
 const GET: Arg = Arg::block(
     "get-block",
     &[Arg::value("encoding", ArgType::String), Arg::value("offset", ArgType::Integer)],

@@ -7,7 +7,7 @@ use crate::command::spec::{
     Shards, Space, Spec, Timing,
 };
 
-/// The version of Cairn that brought them.
+/// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
 
 const NAME: Arg = Arg::value("name", ArgType::String);

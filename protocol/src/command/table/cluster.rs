@@ -1,4 +1,4 @@
-//! Rows of Redis Cluster's commands, for clients that ask whether this is one.
+//! Rows of the Redis Cluster commands, for cluster-aware clients.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

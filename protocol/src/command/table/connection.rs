@@ -1,4 +1,4 @@
-//! Rows of the commands about the connection and the command table itself.
+//! Rows of the connection commands.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

@@ -9,7 +9,7 @@ use crate::command::spec::{
 use crate::command::{help, newer};
 use crate::database::{ENGINE_VERSION, NAMES_VERSION};
 
-/// The version of Cairn that brought them.
+/// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
 
 const NAME: Arg = Arg::value("name", ArgType::String);
@@ -33,7 +33,7 @@ const fn read(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     of_container(Spec::read(id, name, arity, effort, Shards::One))
 }
 
-/// A script is executed on trial, where no state can be kept.
+/// Not allowed in scripts, whose speculative execution cannot retain a database state.
 const fn write(id: Id, name: &'static str, arity: i16, changes: ChangedKeys) -> Spec {
     let row = Spec::write(id, name, arity, Space::Family, Effort::Keys, Shards::One);
     of_container(row).changes(changes).flags(Flags::NOSCRIPT).reply(Reply::Simple)

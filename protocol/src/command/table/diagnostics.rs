@@ -1,4 +1,4 @@
-//! Rows of the commands that tell how the server does: LATENCY, MEMORY, MODULE, LOLWUT.
+//! Rows of the diagnostic commands: LATENCY, MEMORY, MODULE, LOLWUT.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

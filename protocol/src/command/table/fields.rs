@@ -1,4 +1,4 @@
-//! Rows of the commands on hash fields that have a deadline. Source: the command reference of Redis 8.
+//! Rows of the hash field expiration commands. Source: the command reference of Redis 8.
 
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -25,7 +25,7 @@ const READS: &[KeySpec] = &[KeySpec::range(1, 0, 1, KeyFlags::RO.or(KeyFlags::AC
 
 const COMPLEXITY: &str = "O(fields given)";
 
-/// A row for each way to name the time at which fields expire.
+/// Builds the row of HEXPIRE or one of its variants.
 const fn expire(
     id: Id,
     name: &'static str,
@@ -45,7 +45,7 @@ const fn expire(
         .args(args)
 }
 
-/// A row for each way to tell when fields expire.
+/// Builds the row of HTTL or one of its variants.
 const fn remaining(id: Id, name: &'static str, summary: &'static str) -> Spec {
     Spec::read(id, name, -5, Effort::Short, Shards::One)
         .flags(Flags::FAST)

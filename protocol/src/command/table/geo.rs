@@ -1,6 +1,6 @@
-//! Rows of the commands on positions.
+//! Rows of the geospatial commands.
 //!
-//! Those that read need the newer engine as well: between MULTI and EXEC they go through the log with the others.
+//! The reads need a newer engine too, because a transaction puts them in the log.
 
 use crate::command::id::CommandId as Id;
 use crate::command::newer;
@@ -55,7 +55,7 @@ const COUNT: Arg = Arg::block(
     &[Arg::value("count", ArgType::Integer).token("COUNT"), Arg::flag("any", "ANY").optional()],
 )
 .optional();
-/// ANY came later here.
+/// For GEORADIUS, ANY was added later than the command.
 const COUNT_OF_RADIUS: Arg = Arg::block(
     "count",
     &[

@@ -1,6 +1,6 @@
-//! Rows of the commands on HyperLogLogs.
+//! Rows of the HyperLogLog commands.
 //!
-//! Those that only read ask for a newer engine too: a transaction takes them into the log.
+//! The reads need a newer engine too, because a transaction puts them in the log.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
@@ -18,8 +18,8 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(elements given)")
         .args(&[Arg::key("key", 0), Arg::value("element", ArgType::String).optional().multiple()])
         .engine_version(2),
-    // Redis keeps the count in the key, and so calls it a read that writes. Ours is a read: an entry of the
-    // log would cost more than the count.
+    // Redis caches the count in the key, so its PFCOUNT may write. Ours is a pure read: a log entry
+    // would cost more than recounting.
     Spec::read(Id::PfCount, "pfcount", -2, Effort::Keys, Shards::One)
         .flags(Flags::MAY_REPLICATE)
         .acl(Categories::HYPERLOGLOG)

@@ -1,4 +1,4 @@
-//! Rows of the operations that only a node proposes: no client can name them.
+//! Rows of the internal operations, which only nodes propose. Clients cannot call them.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{ChangedKeys, Effort, Flags, KeyFlags, KeySpec, Shards, Space, Spec};
@@ -82,12 +82,13 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write(Id::InternalUpgrade, "_upgrade", 1, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
-    // A new shard answers it before its own switch to engine 4. Nodes ask once the first shard has switched.
+    // No version requirement: a new shard must serve it before its own switch to engine 4. Nodes
+    // send it only after the first shard has switched.
     Spec::read(Id::InternalSlots, "_slots", 1, Effort::Short, Shards::One),
     Spec::write(Id::InternalVoid, "_void", 3, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing)
         .engine_version(4),
-    // A new shard takes these two before its own switch, as it answers `_slots`.
+    // As with `_slots`, a new shard accepts these two before its own switch.
     Spec::write(Id::InternalRecall, "_recall", 4, Space::Root, Effort::Short, Shards::One)
         .changes(ChangedKeys::Nothing),
     Spec::write(Id::InternalReceipts, "_receipts", -3, Space::Deleted, Effort::Short, Shards::One)

@@ -32,7 +32,7 @@ const fn read(id: Id, name: &'static str, arity: i16, since: &'static str) -> Sp
         .complexity(BY_PATH)
 }
 
-/// A write that is taken when memory is full.
+/// A write that is allowed when memory is full.
 const fn shrink(id: Id, name: &'static str, arity: i16, since: &'static str) -> Spec {
     Spec::write(id, name, arity, Space::Document, Effort::Paths, Shards::One)
         .acl(Categories::JSON)
@@ -46,7 +46,7 @@ const fn grow(id: Id, name: &'static str, arity: i16, since: &'static str) -> Sp
     shrink(id, name, arity, since).flags(Flags::DENYOOM)
 }
 
-/// The same command for keys of several shards.
+/// Allows the command's keys to span shards.
 const fn split(mut spec: Spec, merge: Merge) -> Spec {
     spec.shards = Shards::Split(merge);
     spec

@@ -10,7 +10,7 @@ use crate::command::spec::{
     KeySpec, Merge, Reply, Shards, Space, Spec, Timing,
 };
 
-/// What MIGRATE does with its keys.
+/// The key flags of MIGRATE.
 const MIGRATED: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
 pub(super) const ROWS: &[Spec] = &[
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::read(Id::ClusterScan, "clusterscan", -2, Effort::Short, Shards::One)
         .acl(Categories::KEYSPACE)
-        // The slot of the cursor is that of the keys which come next.
+        // The cursor hashes to the slot of the next keys.
         .keys(&[KeySpec::range(1, 0, 1, KeyFlags::NOT_KEY)])
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .reply(Reply::Array)
@@ -525,7 +525,7 @@ pub(super) const ROWS: &[Spec] = &[
                     others: &[("COPY", 0), ("REPLACE", 0), ("AUTH", 1), ("AUTH2", 2)],
                 },
                 ..KeySpec::range(0, -1, 1, MIGRATED.or(KeyFlags::INCOMPLETE))
-                    // Clients may miss the word that a request has.
+                    // INCOMPLETE applies only to clients, whose keyword search may miss.
                     .by_option(ByOption { cases: &[], otherwise: MIGRATED })
             },
         ])

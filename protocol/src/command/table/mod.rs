@@ -1,9 +1,9 @@
-//! THE table: one row a command, by family.
+//! The command table: one row per command, grouped by family.
 //!
-//! A new command is a row here (and its number in [`CommandId`]) and a handler; arity checks, room in the
-//! pool, watched keys, routing, ACL categories, COMMAND and its documentation follow from the row.
-//! Names, flags and arguments match Redis 7.2, in all but `cairn`, `artifacts`, `databases` and `tenants`. The prose is
-//! our own: do not copy it from Redis.
+//! A new command needs a row here, a number in [`CommandId`] and a handler. Arity checks, space
+//! estimates, watched keys, routing, ACL categories, COMMAND and its documentation all derive from
+//! the row. Names, flags and arguments match Redis 7.2, except in `cairn`, `artifacts`, `databases`
+//! and `tenants`. The prose is our own: do not copy it from Redis.
 
 mod acl;
 mod artifacts;
@@ -103,7 +103,7 @@ const fn flattened() -> [Spec; COUNT] {
     rows
 }
 
-/// A row whose columns fit each other; one whose do not stops the build and is named.
+/// Validates a row at compile time. An inconsistent row fails the build with its name.
 const fn checked(spec: Spec) -> Spec {
     let names_no_key = spec.keys.is_empty() && matches!(spec.changes, ChangedKeys::Named);
     if names_no_key {
@@ -120,12 +120,12 @@ const fn is_parent(spec: &Spec, sub: &Spec) -> bool {
     }
 }
 
-/// Numbers that [`INDEX_OF`] has places for; on media and on the wire a number has two bytes.
+/// Size of [`INDEX_OF`]. On disk and on the wire, a command number has two bytes.
 const NUMBERS: usize = 1024;
 /// No row.
 const NONE: u16 = u16::MAX;
 
-/// `INDEX_OF[number]` is the row's place in the table, for the numbers below the internal ones.
+/// Maps a non-internal command number to its row index.
 static INDEX_OF: [u16; NUMBERS] = index_of();
 
 const fn index_of() -> [u16; NUMBERS] {
@@ -152,14 +152,14 @@ impl CommandId {
         &ROWS[self.row()]
     }
 
-    /// The row's place in [`TABLE`], for whoever keeps something for each command.
+    /// Returns the row's index in [`TABLE`], for per-command arrays.
     #[must_use]
     pub const fn row(self) -> usize {
         let number = self.number() as usize;
         if number < NUMBERS {
             return INDEX_OF[number] as usize;
         }
-        // Internal rows are the table's last, numbered from the first on.
+        // Internal rows come last and are numbered consecutively.
         COUNT - internal::ROWS.len() + (number - internal::FIRST)
     }
 }
@@ -229,14 +229,15 @@ mod tests {
         for spec in TABLE {
             let has_space = spec.space != Space::Nothing;
             assert_eq!(spec.is_write(), has_space, "{}: only a write takes space", spec.name);
-            // What such a command writes is written by commands with rows of their own.
+            // These commands write through other commands, which have their own rows.
             let is_elsewhere = matches!(spec.answered_by, AnsweredBy::Attempt | AnsweredBy::Script);
             let is_refused_when_full = spec.flags.contains(Flags::DENYOOM) && !is_elsewhere;
             assert!(has_space || !is_refused_when_full, "{} is refused for what?", spec.name);
         }
     }
 
-    /// Redis tells its clients how to spread some commands. Ours are merged the same way, or not spread.
+    /// Each multi-shard command must be routed and merged as its request and response policy tips
+    /// say.
     #[test]
     fn commands_are_spread_as_clients_are_told() {
         let mut spread = 0;
@@ -261,7 +262,7 @@ mod tests {
                 | Merge::Catalogue
                 | Merge::Definitions => None,
             };
-            // What changes a setting or the members is for all nodes.
+            // Configuration and membership changes target all nodes.
             let told = policy("request_policy:").filter(|told| *told != "all_nodes");
             if let Some(told) = told {
                 assert_eq!(

@@ -1,4 +1,4 @@
-//! Rows of the commands by which Redis saves and replicates, as far as they mean something here.
+//! Rows of Redis's persistence and replication commands, as far as they apply to Cairn.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{Arg, ArgType, Categories, Flags, Group, Shards, Spec, Timing};

@@ -1,7 +1,7 @@
-//! Rows of the commands that publish messages and subscribe to them.
+//! Rows of the pub/sub commands.
 //!
-//! None may be answered before the writes ahead of it: who gets a message may look for what was written
-//! before it was published.
+//! None may run ahead of earlier writes: a subscriber may read what was written before the message
+//! was published.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;
@@ -9,12 +9,12 @@ use crate::command::spec::{
     Arg, ArgType, Flags, Group, KeyFlags, KeySpec, Reply, Shards, Spec, Timing,
 };
 
-/// What those have in common that change a subscription.
+/// Flags of the commands that change subscriptions.
 const SUBSCRIPTION: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
-/// And those that publish.
+/// Flags of the commands that publish.
 const PUBLICATION: Flags =
     Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::MAY_REPLICATE);
-/// And those that count subscriptions.
+/// Flags of the PUBSUB subcommands.
 const QUESTION: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 /// Channels that are routed as keys are.
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)];

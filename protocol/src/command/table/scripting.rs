@@ -1,4 +1,4 @@
-//! Rows of the commands that execute scripts and functions, and of those that keep them.
+//! Rows of the commands that run and manage scripts and functions.
 
 use crate::command::help;
 use crate::command::id::CommandId as Id;

@@ -32,7 +32,8 @@ const FIELD: Arg = Arg::block(
 )
 .multiple();
 
-/// A command that changes definitions. It is in no script: those know their keys beforehand.
+/// A command that changes index definitions. Not allowed in scripts, which declare their keys in
+/// advance.
 const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Effort) -> Spec {
     Spec::write(id, name, arity, space, effort, Shards::All(Merge::Definitions))
         .changes(ChangedKeys::Nothing)
@@ -42,7 +43,7 @@ const fn define(id: Id, name: &'static str, arity: i16, space: Space, effort: Ef
         .reply(Reply::Simple)
 }
 
-/// A command that asks an index about its documents.
+/// A command that queries an index's documents.
 const fn ask(id: Id, name: &'static str, arity: i16, effort: Effort) -> Spec {
     Spec::read(id, name, arity, effort, Shards::All(Merge::Documents))
         .acl(Categories::SEARCH)

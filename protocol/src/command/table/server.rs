@@ -7,8 +7,8 @@ use crate::command::spec::{
     Arg, ArgType, Categories, Flags, Group, Merge, Reply, Shards, Spec, Timing,
 };
 
-/// Parameters whose values are passwords, those of Redis's that are not here included: who tries to set
-/// one has named it.
+/// Parameters whose values are secret. Includes Redis parameters that Cairn lacks, since a failed
+/// attempt to set one still contains the secret.
 const SECRET_PARAMETERS: &[Secret] = &[
     Secret::After("requirepass", 1),
     Secret::After("masterauth", 1),
@@ -19,7 +19,7 @@ const SECRET_PARAMETERS: &[Secret] = &[
     Secret::After("sentinel-password", 1),
 ];
 
-/// Which of the logs of Valkey's.
+/// The log type of Valkey's COMMANDLOG.
 const LOG_TYPE: Arg = Arg::one_of(
     "type",
     &[

@@ -9,7 +9,7 @@ use crate::command::spec::{
     Space, Spec, Timing,
 };
 
-/// Keys behind STREAMS, each with an id: the second half of those arguments.
+/// The keys after STREAMS: the first half of the remaining arguments. The second half is their ids.
 const fn behind_streams(from: i16) -> KeySpec {
     KeySpec {
         begin: Begin::Keyword { word: "STREAMS", from, first: 1, others: blocking::READ_OPTIONS },
@@ -36,13 +36,13 @@ const TRIM: Arg = Arg::block(
         Arg::value("count", ArgType::Integer).token("LIMIT").since("6.2.0").optional(),
     ],
 );
-/// What becomes of deliveries when their entries are deleted.
+/// How deleting an entry treats consumer groups' references to it.
 const REFERENCES: Arg = Arg::one_of(
     "condition",
     &[Arg::flag("keepref", "KEEPREF"), Arg::flag("delref", "DELREF"), Arg::flag("acked", "ACKED")],
 )
 .optional();
-/// The producer of an entry. With it an entry that is sent twice is added once.
+/// The idempotent producer options, which deduplicate a retried XADD.
 const PRODUCER: Arg = Arg::one_of(
     "idmp",
     &[

@@ -17,7 +17,7 @@ const fn given(option: &'static str) -> When {
     When::Given { option, from: 3 }
 }
 
-/// Times at which keys expire, without what else a command may do with those they have.
+/// The common expiry options, without KEEPTTL and PERSIST.
 const SECONDS: Arg = Arg::value("seconds", ArgType::Integer).token("EX");
 const MILLISECONDS: Arg = Arg::value("milliseconds", ArgType::Integer).token("PX");
 const UNIX_SECONDS: Arg = Arg::value("unix-time-seconds", ArgType::UnixTime).token("EXAT");
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Spec] = &[
             KeyFlags::RW.or(KeyFlags::DELETE).or(KeyFlags::VARIABLE_FLAGS),
         )
         .by_option(ByOption {
-            // Without a condition it looks at nothing.
+            // Without a condition, the value is not read.
             cases: &[(When::Only { words: &[], from: 2 }, KeyFlags::RM.or(KeyFlags::DELETE))],
             otherwise: KeyFlags::RW.or(KeyFlags::DELETE),
         })])

@@ -5,7 +5,7 @@ use crate::command::id::CommandId as Id;
 use crate::command::spec::{Arg, ArgType, Flags, Group, Reply, Shards, Spec, Timing};
 use crate::database::NAMES_VERSION;
 
-/// The version of Cairn that brought them.
+/// The Cairn version that introduced these commands.
 const SINCE: &str = "0.1.0";
 
 const NAME: Arg = Arg::value("name", ArgType::String);

@@ -1,4 +1,4 @@
-//! Rows of the commands that make several commands one.
+//! Rows of the transaction commands.
 
 use crate::command::id::CommandId as Id;
 use crate::command::spec::{
