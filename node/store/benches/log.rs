@@ -1,8 +1,7 @@
-//! What does an append cost, and an open? The figures DESIGN section 3 was drawn with: 150-byte
-//! records, batches of 1, 16, 64 and 256.
+//! Benchmarks log append and open: 150-byte records, in batches of 1, 16, 64 and 256.
 //!
-//! `Memory` wants `/dev/shm`; `File` writes to the directory in `CAIRN_BENCH_DIR`, else to the
-//! system's temporary one, which should be a real file system.
+//! `Memory` needs `/dev/shm`. `File` writes to `CAIRN_BENCH_DIR`, or else to the system's temporary
+//! directory, which should be on a real file system.
 
 use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use cairn_store::log::{Done, Entry, EntryKind, Log, LogId, LogKind, LogOptions};
@@ -13,7 +12,7 @@ use std::sync::mpsc;
 
 const SHARD: ShardId = ShardId(0);
 
-/// A directory that goes with the bench.
+/// A temporary directory, removed on drop.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -50,7 +49,7 @@ fn entries<'a>(from: u64, n: usize, payload: &'a [&'a [u8]]) -> Vec<Entry<'a>> {
     (from..).take(n).map(entry).collect()
 }
 
-/// Keeps the log as short as a node does: it purges behind what it has committed.
+/// Purges the log periodically, as a node does after a checkpoint.
 fn purge(log: &Log, last: u64) {
     if last.is_multiple_of(50_000) {
         log.purge(SHARD, LogId::new(Term(1), LogIndex(last))).expect("purges");
@@ -108,7 +107,7 @@ fn append_file(c: &mut Criterion) {
     group.finish();
 }
 
-/// Opening a log of which two full segments are needed.
+/// Opens a log with two full live segments.
 fn reopen(c: &mut Criterion) {
     let mut group = c.benchmark_group("open");
     group.sample_size(20);

@@ -1,7 +1,7 @@
-//! One key at a time and in batches of 16: GET hit and miss, SET overwrite and insert, DEL, with
-//! std's `HashMap` (hashbrown, SipHash) beside them.
+//! Benchmarks GET hit and miss, SET overwrite and insert, and DEL, singly and in batches of 16,
+//! against std's `HashMap` (hashbrown, SipHash).
 //!
-//! `CAIRN_BENCH_KEYS=10000000` sets the number of keys (1,000,000 by default). The pool commits
+//! `CAIRN_BENCH_KEYS=10000000` sets the number of keys (1,000,000 by default). The pool checkpoints
 //! every 20,000 writes, as a node on tmpfs does.
 #![allow(missing_docs)]
 
@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 const TEXT: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 const VALUE: [u8; 100] = [b'v'; 100];
 const BATCH: usize = 16;
-/// How many keys the benches of DEL and insert take out before they put them in again.
+/// Keys that the DEL and insert benchmarks remove before reinserting them.
 const CHURN: u64 = 50_000;
 
-/// What is measured, and what stands beside it.
+/// Common interface of the pool and the baseline map.
 trait Table {
     fn put(&mut self, name: &[u8]);
     fn remove(&mut self, name: &[u8]);
@@ -55,7 +55,7 @@ impl Pool {
         Pool { store, committer, writes: 0 }
     }
 
-    /// The hashed keys of a batch, whose lines have been asked for together.
+    /// Hashes and prefetches a batch of keys.
     fn together<'k>(&self, names: &'k [[u8; 20]; BATCH]) -> [(Db, Key<'k>); BATCH] {
         let keys = std::array::from_fn(|i| (Db(0), self.store.key(&names[i])));
         self.store.view().prefetch(&keys);
@@ -101,7 +101,7 @@ impl Table for Pool {
     }
 }
 
-/// The time that `count` DELs of keys from anywhere take, and that of putting those in again.
+/// Returns the times to delete `count` scattered keys and to reinsert them.
 fn time_churn(table: &mut impl Table, order: &mut Order, count: u64) -> (Duration, Duration) {
     let (mut removes, mut inserts, mut done) = (Duration::ZERO, Duration::ZERO, 0);
     while done < count {
@@ -132,7 +132,7 @@ fn name(n: u64) -> [u8; 20] {
     name
 }
 
-/// A walk over all of `0..keys` in no order.
+/// Visits all of `0..keys` in scattered order.
 struct Order {
     at: u64,
     keys: u64,
@@ -198,7 +198,7 @@ fn bench(c: &mut Criterion) {
     group.bench_function("del, std map", |b| {
         b.iter_custom(|n| time_churn(&mut map, &mut order, n).0)
     });
-    // Times are for a batch: the throughput says how many keys a second that makes.
+    // Times are per batch; the throughput is in keys per second.
     group.throughput(Throughput::Elements(BATCH as u64));
     group.bench_function("get hit, 16 at a time", |b| {
         b.iter(|| pool.get_batch(&order.names(0)));

@@ -1,8 +1,9 @@
-//! The keys of artifacts, and the search for all artifacts that a pool names.
+//! Artifact keys, and the scan for all artifacts that a pool references.
 //!
-//! A file may go only when no key, snapshot, branch or pinned root names it. The allocator knows exactly that: a blob
-//! stays allocated while any of them leads to it. So the value of such a key is padded until its blob has one size
-//! class, whatever its key, and a search reads the slabs of that class alone.
+//! A file may be deleted only when no key, snapshot, branch or pinned root references it. The
+//! allocator already tracks this: a blob stays allocated while it is reachable from any of them. So
+//! an artifact key's value is padded to put its blob in one fixed size class, whatever the key's
+//! length, and a scan reads only the slabs of that class.
 
 use std::sync::{Arc, Weak};
 
@@ -17,17 +18,17 @@ use crate::layout::pool::{CLASS_BYTES, SLABS_PER_EXTENT, kind};
 use crate::persist::Mem;
 use crate::pool::Store;
 
-/// The slabs that one step of a search looks at.
+/// Slabs scanned per search step.
 const SLABS_A_STEP: u64 = 256;
 
-/// The value of a key that names `artifact`.
+/// Encodes the value of a key that references `artifact`.
 pub fn value_of(artifact: &Artifact) -> Vec<u8> {
     let mut value = artifact.encode().to_vec();
     value.resize(ARTIFACT_VALUE_BYTES, 0);
     value
 }
 
-/// Refuses a key with which a blob of this type would leave the size class that is searched.
+/// Rejects an artifact key so long that its blob would exceed the scanned size class.
 pub(crate) fn check_key(ty: Type, key: &[u8]) -> Result<()> {
     if ty != Type::Artifact || key.len() <= KEY_MAX {
         return Ok(());
@@ -44,12 +45,12 @@ pub(crate) fn blob_at(mem: &Mem, at: Offset) -> Result<Option<Record<'_>>> {
 }
 
 impl Record<'_> {
-    /// The artifact that the key names; None if it has another type.
+    /// Returns the referenced artifact, or `None` if the key has another type.
     pub fn artifact(&self) -> Option<Artifact> {
         Artifact::decode(self.value().as_inline().filter(|_| self.ty() == Type::Artifact)?)
     }
 
-    /// The length of that artifact; 0 without one.
+    /// Returns the artifact's length, or 0 if the key has another type.
     #[inline]
     pub fn file_bytes(&self) -> u64 {
         match self.ty() {
@@ -59,12 +60,12 @@ impl Record<'_> {
     }
 }
 
-/// A blob that names an artifact.
+/// A blob that references an artifact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reference {
     /// The artifact.
     pub artifact: Artifact,
-    /// The blob is a stage: no key has had the artifact yet.
+    /// The artifact is only staged: no key has referenced it yet.
     pub is_staged: bool,
     at: Offset,
 }
@@ -87,22 +88,22 @@ impl ArtifactSearch {
 }
 
 impl Store {
-    /// Whether the pool has ever named an artifact.
+    /// Whether the pool has ever referenced an artifact.
     pub fn has_artifacts(&self) -> bool {
         self.features & crate::layout::pool::ARTIFACTS != 0
     }
 
-    /// Begins a search. If the pool is written between its steps, the caller must take a pin before the first one: a
-    /// reference could else move from a slab that is still to come into one that was searched.
+    /// Starts a search. If the pool is written between steps, the caller must take a pin before the
+    /// first step. Otherwise a reference could move from an unscanned slab into a scanned one.
     pub fn search_artifacts(&self) -> ArtifactSearch {
         let pool = Arc::downgrade(&self.heap.mem);
         ArtifactSearch { pool, puts: self.artifact_puts, next_slab: 0, found: Vec::new() }
     }
 
-    /// Takes a short step; returns whether the search is over.
+    /// Runs one bounded step. Returns whether the search is complete.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]: nobody can say then which artifacts the pool names.
+    /// [`StoreError::Corrupt`]: the set of referenced artifacts is then unknown.
     pub fn go_on_searching(&self, search: &mut ArtifactSearch) -> Result<bool> {
         if !self.is_searched_by(search) {
             return Err(StoreError::corrupt("a pool that was replaced during a search", 0));
@@ -118,7 +119,7 @@ impl Store {
         Ok(search.next_slab >= slabs)
     }
 
-    /// Whether a search would find no other artifacts now, as far as `some` of its references can tell.
+    /// Whether the search result is still current, judging by `some` of its references.
     pub fn still_finds(&self, search: &ArtifactSearch, some: &[Reference]) -> bool {
         let is_there = |reference: &Reference| {
             let blocks = self.blocks_for_artifacts(slab_of(reference.at)?.0).ok()?;
@@ -129,7 +130,7 @@ impl Store {
             && some.iter().all(|reference| is_there(reference) == Some(*reference))
     }
 
-    /// All references of a pool that nobody writes to.
+    /// Returns all references in a pool that is not being written.
     ///
     /// # Errors
     /// As [`Store::go_on_searching`].

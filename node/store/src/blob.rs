@@ -1,4 +1,4 @@
-//! A key with its value, in one block: reading and writing it.
+//! Blobs: blocks that hold a key and its value.
 
 mod overflow;
 
@@ -14,20 +14,20 @@ pub use crate::types::{Encoding, Type};
 use overflow::{Name, overflow_bytes};
 use std::ops::Range;
 
-/// The longest value: 512 MiB, as in Redis.
+/// Maximum value size: 512 MiB, as in Redis.
 pub const VALUE_MAX: u64 = 512 << 20;
 
 /// Chunk number to chunk.
 pub(crate) type Chunks = Btree<1, 1>;
 
-/// What is kept beside a value.
+/// A value's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
     /// The value's type.
     pub ty: Type,
     /// The encoding to report.
     pub encoding: Encoding,
-    /// When the key ceases to exist, in ms since the Unix epoch.
+    /// Expiry time, in ms since the Unix epoch.
     pub deadline_ms: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ pub struct Meta {
 #[derive(Clone, Copy)]
 pub struct Record<'a> {
     pub(crate) at: Offset,
-    /// What is kept beside the value.
+    /// The value's metadata.
     pub meta: Meta,
     name: Name<'a>,
     value: Value<'a>,
@@ -51,10 +51,10 @@ impl std::fmt::Debug for Record<'_> {
     }
 }
 
-/// Where a value lies.
+/// A stored value, by representation.
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
-    /// Beside its key.
+    /// In the key's blob.
     Inline(&'a [u8]),
     /// In chunks.
     Chunked(Chunked<'a>),
@@ -62,22 +62,22 @@ pub enum Value<'a> {
     Tree(Roots),
 }
 
-/// What a stream's blob says beside its roots: what the second list counts as, and the engine's words.
+/// Extra fields of a stream's blob: the accounted size of the second list, then the engine's words.
 pub(crate) type StreamFields = [u64; 1 + blob::STREAM_WORDS];
 
-/// What hangs below the blob of a collection that does not fit in it.
+/// Tree roots and counts of a collection too large for its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Roots {
     /// The members' trie, or the chunks of a list or of a stream's entries.
     pub(crate) tree: u64,
     pub(crate) len: u64,
-    /// What the elements count as.
+    /// Accounted size of the elements.
     pub(crate) bytes: u64,
     /// A sorted set's members by score, or the chunks of a stream's second list.
     pub(crate) order: u64,
 }
 
-/// A value in chunks of 16,368 bytes. A chunk that is not there, or ends early, reads as zeros.
+/// A value in chunks of 16,368 bytes. Missing chunks and the tails of short chunks read as zeros.
 #[derive(Clone, Copy)]
 pub struct Chunked<'a> {
     mem: &'a Mem,
@@ -85,10 +85,11 @@ pub struct Chunked<'a> {
     len: u64,
 }
 
-/// Where a value in chunks lies, without a borrow of the pool: [`crate::Pin::long_value`] reads it.
+/// A handle to a chunked value that does not borrow the pool. Read it with
+/// [`crate::Pin::long_value`].
 ///
-/// While a pin under which it was found is held, another root of that pool that has a value at the
-/// same place has the same value: no block that a pin sees is changed or used again.
+/// While the pin under which it was found is held, equal handles from other roots of that pool
+/// denote the same value: a pinned block is never modified or reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LongValue {
     tree: Offset,
@@ -96,14 +97,14 @@ pub struct LongValue {
 }
 
 impl LongValue {
-    /// The value, in the pool that it was found in.
+    /// Resolves the handle in the pool that it came from.
     pub(crate) fn of(self, mem: &Mem) -> Value<'_> {
         Value::Chunked(Chunked { mem, tree: self.tree, len: self.len })
     }
 }
 
-/// Tells the values of one pool apart. Once a pin has seen a value, a value with the same id has the same bytes:
-/// a change writes a new block, and a block that is used again has a later birth.
+/// Identifies a value within one pool. Once a value has been pinned, equal ids imply equal bytes: a
+/// change writes a new block, and a reused block has a later birth epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ValueId {
     block: Offset,
@@ -112,10 +113,11 @@ pub struct ValueId {
 }
 
 impl View<'_> {
-    /// The id of a string of this view. A long string keeps its id under another name or deadline.
+    /// Returns the id of a string in this view. A chunked string keeps its id when it is renamed or
+    /// its TTL changes.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     pub fn value_id(&self, record: &Record<'_>) -> Result<ValueId> {
         let block = match record.value {
             Value::Chunked(Chunked { tree, .. }) if tree != 0 => tree & OFFSET_MASK,
@@ -128,7 +130,7 @@ impl View<'_> {
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 impl<'a> Value<'a> {
-    /// Length in bytes; a collection in trees has none.
+    /// Length in bytes; 0 for a tree-backed collection.
     pub fn len(&self) -> u64 {
         match self {
             Value::Inline(bytes) => bytes.len() as u64,
@@ -137,7 +139,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether it is a collection in trees of its own.
+    /// Whether the value is a tree-backed collection.
     pub fn is_tree(&self) -> bool {
         matches!(self, Value::Tree(_))
     }
@@ -147,7 +149,7 @@ impl<'a> Value<'a> {
         self.len() == 0
     }
 
-    /// The value, when it lies in one piece.
+    /// Returns the bytes of an inline value.
     pub fn as_inline(&self) -> Option<&'a [u8]> {
         match self {
             Value::Inline(bytes) => Some(bytes),
@@ -155,7 +157,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Where the value lies, when it is one in chunks.
+    /// Returns a handle to a chunked value.
     pub fn as_long(&self) -> Option<LongValue> {
         match self {
             Value::Chunked(Chunked { tree, len, .. }) => Some(LongValue { tree: *tree, len: *len }),
@@ -166,7 +168,7 @@ impl<'a> Value<'a> {
     /// The value, or its first chunk.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when that chunk is not what it should be.
+    /// [`StoreError::Corrupt`] when that chunk is corrupt.
     pub fn head(&self) -> Result<&'a [u8]> {
         if let Value::Inline(bytes) = self {
             return Ok(bytes);
@@ -180,10 +182,10 @@ impl<'a> Value<'a> {
         Ok(head)
     }
 
-    /// Hands the bytes of `range` (cut to the value) to `sink`, piece by piece.
+    /// Passes the bytes of `range`, clamped to the value, to `sink` one chunk at a time.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a chunk is not what it should be.
+    /// [`StoreError::Corrupt`] when a chunk is corrupt.
     pub fn read(&self, range: Range<u64>, mut sink: impl FnMut(&'a [u8])) -> Result<()> {
         let range = range.start.min(self.len())..range.end.min(self.len());
         if range.is_empty() {
@@ -197,10 +199,10 @@ impl<'a> Value<'a> {
         Ok(())
     }
 
-    /// The whole value in one piece.
+    /// Copies the whole value into a vector.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a chunk is not what it should be.
+    /// [`StoreError::Corrupt`] when a chunk is corrupt.
     pub fn to_vec(&self) -> Result<Vec<u8>> {
         let mut out = Vec::with_capacity(self.len().min(VALUE_MAX) as usize);
         self.read(0..self.len(), |piece| out.extend_from_slice(piece))?;
@@ -266,7 +268,8 @@ impl<'a> Record<'a> {
         Record::read_as::<true>(mem, at)
     }
 
-    /// `OVERFLOWING` when the key is known not to fit in the blob: short ones are not asked twice.
+    /// `OVERFLOWING` is set when the key is known not to fit in the blob, so short keys are tested
+    /// only once.
     #[inline(always)]
     fn read_as<const OVERFLOWING: bool>(mem: &'a Mem, at: Offset) -> Result<Record<'a>> {
         let word = mem.word(at)?;
@@ -340,13 +343,13 @@ impl<'a> Record<'a> {
         self.meta.encoding
     }
 
-    /// When the key ceases to exist, in ms since the Unix epoch.
+    /// Expiry time, in ms since the Unix epoch.
     #[inline]
     pub fn deadline_ms(&self) -> Option<u64> {
         self.meta.deadline_ms
     }
 
-    /// Where the record lies in the pool, for whoever finds its value damaged.
+    /// The record's offset in the pool, for corruption reports.
     pub fn offset(&self) -> u64 {
         self.at
     }
@@ -368,7 +371,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Where the fields for the value's trees begin.
+    /// Offset of the fields for the value's trees.
     pub(crate) fn fields_at(&self) -> Offset {
         let is_long = match self.name {
             Name::Inline(key) => key.len() > 0xff,
@@ -377,7 +380,7 @@ impl<'a> Record<'a> {
         self.at + nested_at(is_long, self.meta.deadline_ms.is_some())
     }
 
-    /// What its blob says beside the roots; zeros where it is no stream in trees.
+    /// Returns the blob's extra stream fields, or zeros unless it is a tree-backed stream.
     pub(crate) fn stream_fields(&self, mem: &Mem) -> Result<StreamFields> {
         let mut fields = StreamFields::default();
         if self.meta.ty.has_two_lists() && self.value.is_tree() {
@@ -388,8 +391,8 @@ impl<'a> Record<'a> {
         Ok(fields)
     }
 
-    /// Memory the key and its value take: MEMORY USAGE, and what is counted against the limit.
-    /// Decided by content alone.
+    /// Accounted size of the key and value, for MEMORY USAGE and the memory limit. Depends only on
+    /// content.
     #[inline]
     pub fn bytes(&self) -> u64 {
         let deadline = self.meta.deadline_ms.is_some();
@@ -404,14 +407,14 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Whether the value lies in trees below the blob.
+    /// Whether the value is stored in trees below the blob.
     pub(crate) fn is_nested(&self) -> bool {
         self.value.as_inline().is_none()
     }
 }
 
-/// What a key with a value of these lengths counts as, in bytes: the same on every replica, and
-/// no less than its blocks take.
+/// Returns the accounted size of a key and value of these lengths, in bytes. It is the same on
+/// every replica, and at least the size of their blocks.
 #[inline]
 pub fn content_bytes(key_len: usize, value_len: u64, deadline: bool) -> u64 {
     if is_inline(key_len, value_len) {
@@ -422,7 +425,7 @@ pub fn content_bytes(key_len: usize, value_len: u64, deadline: bool) -> u64 {
     blob + overflow_bytes(key_len) + chunks_bytes(value_len)
 }
 
-/// What so many bytes in chunks count as.
+/// Accounted size of `len` bytes stored in chunks.
 fn chunks_bytes(len: u64) -> u64 {
     let chunks = len / CHUNK_BYTES as u64;
     let rest = len % CHUNK_BYTES as u64;
@@ -442,18 +445,18 @@ pub(crate) fn blob_len(key_len: usize, inline_len: usize, deadline: bool, nested
     nested_at(key_len > 0xff, deadline) as usize + nested + in_blob(key_len) + inline_len
 }
 
-/// Bytes that stand in a blob for a key of that length.
+/// Bytes that a key of this length occupies in its blob.
 #[inline]
 fn in_blob(key_len: usize) -> usize {
     if key_len > blob::KEY_INLINE_MAX { blob::OVERFLOW_FIELDS } else { key_len }
 }
 
-/// Whether a value lies beside its key.
+/// Whether the value fits in its key's blob.
 pub(crate) fn is_inline(key_len: usize, value_len: u64) -> bool {
     blob_len(key_len, 0, true, 0) as u64 + value_len <= BLOCK_MAX as u64
 }
 
-/// What a blob is written from.
+/// The value part of a blob to be written.
 pub(crate) enum Body<'a> {
     Inline(&'a [u8]),
     Chunks {
@@ -464,7 +467,7 @@ pub(crate) enum Body<'a> {
     Tree(Roots, StreamFields),
 }
 
-/// Writes the blob of a key that lies in it; its CRC is filled in.
+/// Writes a blob with an inline key, including its CRC.
 ///
 /// # Errors
 /// [`StoreError::Full`].
@@ -491,7 +494,7 @@ pub(crate) fn write_overflowing(
     write_as(heap, key_len, &fields, meta, body)
 }
 
-/// `key` is what stands in the blob for a key of `key_len` bytes.
+/// `key` is the in-blob representation of a key of `key_len` bytes.
 #[inline]
 fn write_as(
     heap: &mut Heap,
@@ -549,10 +552,10 @@ fn write_as(
     Ok(at)
 }
 
-/// Writes another value, type, encoding and deadline into an owned blob that has room for them.
+/// Overwrites the value, type, encoding and expiry time of an owned blob that is large enough.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when it lies outside the pool.
+/// [`StoreError::Corrupt`] when it is outside the pool.
 pub(crate) fn overwrite(
     heap: &mut Heap,
     at: Offset,
@@ -570,10 +573,10 @@ pub(crate) fn overwrite(
     heap.seal(at, blob_len(key_len, value.len(), deadline, 0))
 }
 
-/// Writes bytes over a part of a value, if that lies beside its key in an owned blob; else false.
+/// Overwrites part of an inline value in an owned blob. Returns false for any other value.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when it lies outside the pool.
+/// [`StoreError::Corrupt`] when it is outside the pool.
 pub(crate) fn patch(
     heap: &mut Heap,
     record: &Record<'_>,
@@ -620,14 +623,14 @@ fn nested_at(is_long_key: bool, deadline: bool) -> u64 {
     (HEADER + 8 * usize::from(deadline) + 8 * usize::from(is_long_key)) as u64
 }
 
-/// Where a long value's bytes come from while it is being written.
+/// Writes the chunks of a large value.
 pub(crate) struct Writing {
     /// The cell that holds the tree's root.
     pub cell: Cell,
 }
 
 impl Writing {
-    /// Writes `bytes` at `offset` of the long value.
+    /// Writes `bytes` at `offset` in the value.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -643,7 +646,7 @@ impl Writing {
         Ok(())
     }
 
-    /// Writes into one chunk. `is_long` says that the bytes are part of a long write.
+    /// Writes into one chunk. `is_long` marks the bytes as part of a large write.
     fn write_chunk(
         &self,
         heap: &mut Heap,

@@ -1,5 +1,5 @@
-//! Words that threads share without a lock, a cache line of them at a time. They lie on the heap, or in a mapped file
-//! that outlives the process. Nothing here is ever synced: the words are hints.
+//! Atomic words shared between threads, grouped by cache line. They live on the heap, or in a
+//! mapped file that outlives the process. They are only hints and are never synced.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -10,7 +10,7 @@ use crate::media::allocate;
 use crate::media::large_pages::{self, LARGE_PAGE};
 use crate::media::map::{Map, Sharing};
 
-/// Bytes that are read or written at once.
+/// I/O buffer size.
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// The words of one cache line.
@@ -27,18 +27,18 @@ enum Backing {
 }
 
 impl Cells {
-    /// So many buckets of zeros, on the heap.
+    /// Allocates zeroed buckets on the heap.
     pub fn new(buckets: usize) -> Cells {
         Cells(Backing::Heap((0..buckets).map(|_| Bucket::default()).collect()))
     }
 
-    /// The buckets of a file, in place. Nobody may cut the file while they live.
+    /// Maps a file's buckets. The file must not be truncated while it is mapped.
     ///
     /// # Errors
-    /// The system's; [`io::ErrorKind::InvalidData`] for a file that is not made of buckets.
+    /// Any I/O error; [`io::ErrorKind::InvalidData`] for a file that is not made of buckets.
     pub fn map(file: &File) -> io::Result<Cells> {
         let len_bytes = buckets_in(file)? * size_of::<Bucket>();
-        // A store into a hole of a full tmpfs would end the process.
+        // A store into a hole on a full tmpfs would kill the process.
         allocate(file, 0, len_bytes as u64)?;
         let map = Map::reserve(len_bytes, LARGE_PAGE as usize)?;
         map.map(file, 0, len_bytes as u64, Sharing::Shared)?;
@@ -59,10 +59,10 @@ impl Cells {
         Ok(cells)
     }
 
-    /// Writes a copy into a file. Others may change words meanwhile.
+    /// Writes a copy to a file. Other threads may modify words concurrently.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub fn write(&self, file: &File) -> io::Result<()> {
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, file);
         for cell in self.iter().flat_map(|bucket| &bucket.0) {
@@ -71,7 +71,7 @@ impl Cells {
         writer.flush()
     }
 
-    /// Has those of a file put on large pages, which takes some milliseconds. They are used in no order.
+    /// Requests huge pages for a mapped file, because access is random. Takes a few milliseconds.
     pub fn enlarge_pages(&self) {
         if let Backing::File(map) = &self.0 {
             large_pages::ask_for(map, 0, map.bytes() as u64);

@@ -1,8 +1,9 @@
-//! Collections too large for their key's blob: members in a trie below it, by name.
+//! Tree-backed collections: those too large for their key's blob. Members are stored in a trie, by
+//! name.
 //!
-//! A member is a blob like any key, with its field's value, its score, or nothing. [`Tree`] reads
-//! a collection, [`Edit`] changes one whose path from the root is owned; what the change did to
-//! the counts above is entered once, at its end.
+//! A member is a blob like any key, holding a field value, a score, or nothing. [`Tree`] reads a
+//! collection. [`Edit`] modifies one whose path from the root is owned, and updates the ancestors'
+//! counts once, at the end.
 
 mod expiring;
 mod list;
@@ -31,20 +32,20 @@ use crate::trie::{self, Position, visit_from};
 use crate::types::Trees;
 use std::result::Result as Outcome;
 
-/// The longest collection that is packed into its key's blob, in bytes.
+/// Maximum size of a collection packed into its key's blob, in bytes.
 pub const PACKED_MAX: usize = fields::PACKED_MAX;
 
-/// What a member's entry takes in a leaf two thirds full, and its share of the directories.
+/// Per-member overhead: an entry in a two-thirds-full leaf, plus its share of the directories.
 pub(crate) const ENTRY_BYTES: u64 = 16;
 
-/// Expired fields that a step of a scan passes over.
+/// Maximum number of expired fields skipped per scan step.
 const HIDDEN_MAX: u64 = 1000;
 
-/// A member beside its value.
+/// Metadata of a member's blob.
 const MEMBER: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
 impl Roots {
-    /// The trees of a collection of type `ty`, and what they are when they are taken apart.
+    /// Appends the trees of a collection of type `ty`, each with its dropped-tree kind.
     pub(crate) fn trees(&self, ty: Type, out: &mut Vec<(u64, u64)>) -> Result<()> {
         match ty.trees() {
             Trees::Members => out.push((self.tree, dropped::KEYS)),
@@ -65,27 +66,28 @@ impl Roots {
     }
 }
 
-/// What a member counts as, in bytes: decided by content alone.
+/// Accounted size of a member, in bytes. Depends only on content.
 pub(crate) fn member_bytes(name_len: usize, value_len: u64) -> u64 {
     content_bytes(name_len, value_len, false) + ENTRY_BYTES
 }
 
-/// A collection in trees, to read.
+/// Read access to a tree-backed collection.
 #[derive(Clone, Copy)]
 pub struct Tree<'a> {
     pub(crate) view: View<'a>,
     pub(crate) roots: Roots,
-    /// Where the fields are that hold the roots.
+    /// Offset of the blob fields that hold the roots.
     fields: Offset,
     is_hash: bool,
     /// How many fields of a hash have expired and are still stored.
     due: u64,
-    /// The number of a small hash's next field.
+    /// Next field number of a small hash.
     next_number: u16,
 }
 
 impl<'a> View<'a> {
-    /// The collection of a record of this view; `None` when it is packed, or no collection.
+    /// Returns the collection of a record in this view, or `None` if it is packed or not a
+    /// collection.
     pub fn tree(&self, record: &Record<'a>) -> Option<Tree<'a>> {
         match record.value() {
             Value::Tree(roots) => Some(Tree {
@@ -102,12 +104,13 @@ impl<'a> View<'a> {
 }
 
 impl<'a> Tree<'a> {
-    /// Elements.
+    /// Number of elements.
     pub fn len(&self) -> u64 {
         self.roots.len.saturating_sub(self.due)
     }
 
-    /// Whether there are none: only while it is being filled, or when all have expired.
+    /// Whether the collection is empty. Only true while it is being built, or when all fields have
+    /// expired.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -116,10 +119,10 @@ impl<'a> Tree<'a> {
         self.view.mem
     }
 
-    /// The member of that name: its key is the name, its value what lies beside it.
+    /// Looks up a member. The record's key is the member's name.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn member(&self, name: &[u8]) -> Result<Option<Record<'a>>> {
         let hash_key = self.view.hash_key;
         let hash = siphash13(&hash_key, name);
@@ -133,12 +136,12 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Shows `visit` the members from `cursor` (0 begins) on, in hash order, leaf by leaf; after a
-    /// leaf in which `visit` said `false` it stops. Returns the cursor to go on from, 0 at the
-    /// end. What is there from beginning to end is seen, whatever changes in between.
+    /// Visits members in hash order from `cursor` (0 to start), stopping after the leaf in which
+    /// `visit` returns `false`. Returns the next cursor, or 0 at the end. A member present
+    /// throughout the scan is always visited.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn scan(&self, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
         let from = cursor << (64 - CURSOR_HASH_BITS);
         let (mut go_on, mut hidden) = (true, 0);
@@ -150,7 +153,7 @@ impl<'a> Tree<'a> {
                 hidden += 1;
                 Ok(hidden < HIDDEN_MAX)
             })?;
-            // A leaf so deep that a cursor cannot name its end does not stop a walk.
+            // Do not stop at a leaf too deep for a cursor to represent its end.
             Ok(go_on || end << CURSOR_HASH_BITS != 0)
         })?;
         Ok(match position {
@@ -159,12 +162,12 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Shows `visit` all members in hash order until it says `false`.
+    /// Visits all members in hash order until `visit` returns `false`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn for_each(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
-        // One leaf behind: its members are on their way from memory while the one before is shown.
+        // Lag by one leaf: prefetch a leaf's members while visiting the previous leaf.
         let mut waiting: Vec<Offset> = Vec::with_capacity(trie::LEAF_ENTRIES);
         let mut go_on = true;
         visit_from(self.mem(), self.roots.tree, 0, &mut |_, entries| {
@@ -183,10 +186,11 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// As [`for_each`](Self::for_each), without the leaves that `other` has too. Both lie in one pool.
+    /// Like [`for_each`](Self::for_each), but skips leaves shared with `other`, which must be in
+    /// the same pool.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn unshared(&self, other: &Tree<'a>, visit: &mut Visit<'_, 'a>) -> Result<()> {
         let (tries, mut position) = ([self.roots.tree, other.roots.tree], Position::At(0));
         while let Position::At(hash) = position {
@@ -198,7 +202,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Shows the members of a leaf, by hash, until `visit` says `false`.
+    /// Visits a leaf's members in hash order until `visit` returns `false`.
     fn show(&self, entries: &[Offset], visit: &mut Visit<'_, 'a>) -> Result<bool> {
         let mut go_on = true;
         self.view.visit_leaf(entries, 0, |record| {
@@ -209,19 +213,19 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// A member drawn by `seed`, each as likely as any other; what is drawn depends on the members
-    /// alone, not on the shape of their tree. `None` when there are none.
+    /// Picks a member uniformly at random, or `None` if empty. The result depends only on `seed`
+    /// and the members, not on the tree's shape.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn random(&self, seed: u64) -> Result<Option<Record<'a>>> {
-        // The hashes are divided into equal windows of 4 to 8 members on average. A window and a
-        // place in it are drawn until there is a member in that place, so each member's chance is
-        // the same; that a window has more members than places happens once in a million.
+        // Rejection sampling: split the hash space into equal windows of 4 to 8 members on average,
+        // and draw a window and a position until that position holds a member. About one window in
+        // a million has more members than positions.
         const PLACES: u64 = 24;
-        // One draw in four meets a member.
+        // One draw in four hits a member.
         const ATTEMPTS_MAX: u64 = 10_000;
-        // Of those that are stored one in so many must be there.
+        // Sampling needs at least one live member per this many stored.
         const STORED_MAX: u64 = 100;
         if self.is_empty() {
             return Ok(None);
@@ -231,10 +235,10 @@ impl<'a> Tree<'a> {
         }
         let bits = (self.roots.len / 4).max(1).ilog2();
         for attempt in 0..ATTEMPTS_MAX {
-            // Seeds that follow one another must not share their attempts.
+            // Consecutive seeds must not share attempts.
             let draw = mix(mix(seed).wrapping_add(attempt));
             let window = if bits == 0 { 0 } else { draw >> (64 - bits) };
-            // Most draws meet nobody, and that mostly shows before any member is read.
+            // Most draws miss, which is usually detectable without reading a member.
             let most = self.members_at_most(window, bits)?;
             if most <= PLACES && mix(draw) % PLACES >= most {
                 continue;
@@ -252,7 +256,7 @@ impl<'a> Tree<'a> {
         Err(StoreError::corrupt("a collection with fewer members than it counts", self.roots.tree))
     }
 
-    /// How many members there are at the most whose hashes begin with the `bits` bits of `window`.
+    /// Upper bound on the number of members whose hashes start with the `bits` bits of `window`.
     fn members_at_most(&self, window: u64, bits: u32) -> Result<u64> {
         let ((first, last), mut count) = (hashes_of(window, bits), 0);
         visit_from(self.mem(), self.roots.tree, first, &mut |end, entries| {
@@ -286,7 +290,7 @@ fn hashes_of(window: u64, bits: u32) -> (u64, u64) {
     }
 }
 
-/// A collection in trees, being changed.
+/// Write access to a tree-backed collection.
 pub struct Edit<'s> {
     pub(crate) store: &'s mut Store,
     /// The owned blob's fields.
@@ -295,19 +299,19 @@ pub struct Edit<'s> {
     pub(crate) bytes: u64,
     ty: Type,
     encoding: Encoding,
-    /// Fields of a hash that have expired by then are not there; 0 while nobody has said when it is.
+    /// Hash fields expired at this time are hidden; 0 if no time was set.
     now_ms: u64,
-    /// The number of a small hash's next field.
+    /// Next field number of a small hash.
     next_number: u16,
 }
 
 impl Edit<'_> {
-    /// Elements.
+    /// Number of elements.
     pub fn len(&self) -> u64 {
         self.len.saturating_sub(self.due())
     }
 
-    /// Whether there are none. What is left so goes with its key, but for a stream.
+    /// Whether the collection is empty. A collection left empty is deleted, unless it is a stream.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -326,10 +330,10 @@ impl Edit<'_> {
         self.encoding = encoding;
     }
 
-    /// The collection as it is now, to read.
+    /// Returns a read view of the collection's current state.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when its fields lie outside the pool.
+    /// [`StoreError::Corrupt`] when its fields are outside the pool.
     pub fn tree(&self) -> Result<Tree<'_>> {
         let heap = &self.store.heap;
         let roots = Roots {
@@ -353,22 +357,23 @@ impl Edit<'_> {
         self.fields
     }
 
-    /// Holds the root of a sorted set's order, of a hash's deadlines, or of a stream's second list.
+    /// Holds the root of a sorted set's order tree, a hash's expiry tree, or a stream's second
+    /// list.
     pub(crate) fn order_cell(&self) -> Cell {
         Cell { at: self.fields.at + 24 }
     }
 
-    /// Adds a member, or replaces the value of one, and takes its deadline away; says whether it is new.
+    /// Adds or replaces a member, clearing its TTL. Returns whether it is new.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
+    /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool> {
         let name = self.member_key(name);
         let at = self.write_member(&name, value)?;
         self.replace_member(&name, at)
     }
 
-    /// Puts a member's blob in its place and frees the one that was there; says whether it is new.
+    /// Links a member's blob and frees the one it replaces. Returns whether the member is new.
     fn replace_member(&mut self, name: &Key<'_>, at: Offset) -> Result<bool> {
         let may_expire = self.deadlines()? != 0;
         let Some(old) = self.place_member(name, at)? else { return Ok(true) };
@@ -381,12 +386,12 @@ impl Edit<'_> {
         Key { bytes: name, hash: siphash13(&self.store.hash_key, name), ..Key::default() }
     }
 
-    /// Writes a member's blob, which nothing leads to yet.
+    /// Writes a member's blob without linking it.
     pub(crate) fn write_member(&mut self, name: &Key<'_>, value: &[u8]) -> Result<Offset> {
         self.write_until(name, value, None)
     }
 
-    /// The same of a field with a deadline.
+    /// Writes a member's blob with an optional expiry time, without linking it.
     fn write_until(
         &mut self,
         name: &Key<'_>,
@@ -408,7 +413,8 @@ impl Edit<'_> {
         Ok(at)
     }
 
-    /// Puts a member's blob in its place; returns the one that was there, which the caller frees.
+    /// Links a member's blob, or frees it on error. Returns the replaced blob, which the caller
+    /// frees.
     pub(crate) fn place_member(&mut self, name: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let placed = self.put_in_place(name, at);
         if placed.is_err() {
@@ -417,7 +423,7 @@ impl Edit<'_> {
         placed
     }
 
-    /// The same, leaving it to the caller to free the blob that found no place.
+    /// Like `place_member`, but on error the caller frees the new blob.
     fn put_in_place(&mut self, name: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         let by_name = ByKey { key: name.bytes, hash_key: self.store.hash_key };
         let cell = self.tree_cell();
@@ -442,10 +448,10 @@ impl Edit<'_> {
         Ok(place.old)
     }
 
-    /// Removes a member; says whether it was there.
+    /// Removes a member. Returns whether it existed.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn remove(&mut self, name: &[u8]) -> Result<bool> {
         let may_expire = self.deadlines()? != 0;
         let Some(old) = self.take_member(name)? else { return Ok(false) };
@@ -453,7 +459,7 @@ impl Edit<'_> {
         self.store.free_blob(old).map(|()| was_there)
     }
 
-    /// Takes a member out of its place; the caller frees its blob.
+    /// Unlinks a member. The caller frees its blob.
     pub(crate) fn take_member(&mut self, name: &[u8]) -> Result<Option<Offset>> {
         let hash_key = self.store.hash_key;
         let (hash, by_name) = (siphash13(&hash_key, name), ByKey { key: name, hash_key });
@@ -472,7 +478,7 @@ impl Edit<'_> {
         Ok(Some(old))
     }
 
-    /// Writes what the change has come to into the blob at `at`; returns its bytes as counted.
+    /// Writes the final counts into the blob at `at`. Returns its accounted size.
     fn finish(&mut self, at: Offset) -> Result<u64> {
         let heap = &mut self.store.heap;
         for (index, word) in [(1, self.len), (2, self.bytes)] {
@@ -496,17 +502,16 @@ impl Store {
         self.view().tree(record)
     }
 
-    /// Upper bound of what a new member, or a new value of one, adds to
-    /// [`Store::content_bytes`].
+    /// Upper bound on the growth of [`Store::content_bytes`] from adding or replacing a member.
     pub fn member_cost(name_len: usize, value_len: u64) -> u64 {
         member_bytes(name_len, value_len)
     }
 
-    /// Makes a key the collection in trees that `fill` fills, whatever it was; left empty, there
-    /// is no key. What `fill` returns as an error leaves the key as it was.
+    /// Replaces a key with a tree-backed collection populated by `fill`. An empty result deletes
+    /// the key. If `fill` fails, the key is unchanged.
     ///
     /// # Errors
-    /// What `fill` returns; [`StoreError::Full`], and then nothing has changed.
+    /// Any error from `fill`; [`StoreError::Full`] (nothing is changed).
     pub fn build<T, E: From<StoreError>>(
         &mut self,
         db: Db,
@@ -543,11 +548,11 @@ impl Store {
         done
     }
 
-    /// Changes a collection in trees; left empty, it goes. `None` when there is no key, or one
-    /// that is packed or no collection. What was changed before `change` returned an error stays.
+    /// Modifies a tree-backed collection, deleting it if it is left empty. Returns `None` if the
+    /// key is missing, packed or not a collection. Changes made before `change` fails are kept.
     ///
     /// # Errors
-    /// What `change` returns; [`StoreError::Full`] when there is no room for the path.
+    /// Any error from `change`; [`StoreError::Full`] when there is no space for the path.
     pub fn edit<T, E: From<StoreError>>(
         &mut self,
         db: Db,
@@ -595,7 +600,7 @@ impl Store {
         Ok(Edit { store: self, fields, len, bytes, ty, encoding, now_ms: 0, next_number })
     }
 
-    /// Copies a collection in trees, element by element.
+    /// Copies a tree-backed collection element by element.
     pub(crate) fn copy_collection(
         &mut self,
         source: &Record<'_>,

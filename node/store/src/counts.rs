@@ -1,9 +1,9 @@
-//! How often each operation asks its medium for something, pinned: a flush or a fence more is time
-//! that every write pays, one fewer may be a crash that loses something.
+//! Asserts the exact number of flushes, fences and syncs per operation. An extra one slows every
+//! write; a missing one may lose data in a crash.
 //!
-//! The figures are those of the instructions and system calls themselves, on tmpfs in the place of
-//! DAX and of a disk. To change one on purpose, run `cargo test -p cairn-store --lib counts`, read in
-//! the failure what it is now, say in the commit why that is right, and write it into the row.
+//! The counts are of actual instructions and system calls, with tmpfs standing in for DAX and
+//! disks. To change one on purpose, run `cargo test -p cairn-store --lib counts`, copy the new
+//! value from the failure into its row, and justify it in the commit message.
 
 use crate::layout::pool::records_at;
 use crate::log::medium::{Access, DirMedium};
@@ -18,10 +18,11 @@ use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a row's work asks for on DAX: ranges written back, cache lines in them, fences.
+/// Counts on DAX: flushed ranges, cache lines, fences.
 type OnDax = [u64; 3];
 
-/// What other work asks for: the same, and syncs, or writes that are one.
+/// A name and its counts: flushed ranges, cache lines, fences, and syncs (including synchronous
+/// writes).
 type Row = (&'static str, [u64; 4]);
 
 /// Asserts all rows at once, so that a failure shows the whole table as it is now.
@@ -74,7 +75,7 @@ fn pool(media: FileMedia) -> Pool {
     });
     built.expect("fits");
     let mut pool = (store, committer);
-    // The second one finds all that the first has made allocated.
+    // Checkpoint now, so that the measured checkpoint excludes the setup's allocations.
     commit(&mut pool);
     pool
 }
@@ -83,7 +84,7 @@ fn commit((store, committer): &mut Pool) {
     committer.commit_now(store).expect("commits");
 }
 
-/// What writers do. None of them flushes or fences anything: the commit does.
+/// Write workloads. Only the checkpoint flushes or fences.
 const WORK: [(&str, Work); 7] = [
     ("nothing but an applied entry", |_| {}),
     ("SET of a new key, 100 B", |store| put(store, "new", 100)),
@@ -163,8 +164,8 @@ fn a_commit_syncs_a_file_twice_whatever_is_in_it() {
 
 #[test]
 fn opening_growing_and_closing() {
-    // Creating: both copies behind one fence, then as at every opening: the newer one as it is, and
-    // both again with the ceiling raised.
+    // Creation writes both superblocks under one fence. Every open then flushes the newer one
+    // unchanged, and rewrites both with a higher ceiling.
     let wanted: &[Row] = &[
         ("creating a pool", [5, 320, 4, 1]),
         ("opening it again", [3, 192, 3, 0]),
@@ -191,13 +192,12 @@ fn opening_growing_and_closing() {
     assert_rows("ranges, lines, fences, syncs", wanted, &found);
 }
 
-/// On a device what a pool grows into is not zeros: the writer wipes it, and the fence that counts
-/// is another thread's.
+/// On a device, new space is not zeroed. The writer zeroes it, but another thread issues the fence.
 #[test]
 fn records_that_a_writer_wipes_are_drained_before_it_goes_on() {
     use crate::media::Media;
     struct Old(FileMedia);
-    // SAFETY: forwards to a medium that keeps the promises.
+    // SAFETY: delegates to a medium that upholds the contract.
     unsafe impl Media for Old {
         fn medium(&self) -> crate::media::Medium {
             self.0.medium()
@@ -278,7 +278,7 @@ fn write_queued(log: &Log) {
     while log.write_next() {}
 }
 
-/// What the log does; entries of 100 B, at offsets that leave each batch some of a line.
+/// Counts for each log operation. Entries are 100 B, and batches are not cache-line aligned.
 fn log_rows(dir: &Path, kind: LogKind) -> Vec<Row> {
     let log = log(dir, kind);
     let row = |Counts { flushes, lines, fences, syncs }| [flushes, lines, fences, syncs];
@@ -302,7 +302,7 @@ fn log_rows(dir: &Path, kind: LogKind) -> Vec<Row> {
         write_queued(&log);
     };
     rows.push(("purge", row(counted::of(purge))));
-    // Fills the segment, so that the next append opens another, which had to be made.
+    // Fill the segment, so that the next append must create a new one.
     append(&log, 11, 1, 30 << 10);
     append(&log, 12, 1, 30 << 10);
     rows.push(("append that opens a segment", row(counted::of(|| append(&log, 13, 1, 30 << 10)))));
@@ -320,7 +320,8 @@ fn a_batch_of_the_log_is_one_fence_or_one_write_through() {
                 ("vote", [1, 2, 1, 0]),
                 ("truncation", [1, 2, 1, 0]),
                 ("purge", [1, 2, 1, 0]),
-                // What came before, the header in three steps, and the batch; the new file is synced.
+                // The earlier records, the header in three steps, and the batch; the new file is
+                // synced.
                 ("append that opens a segment", [4, 494, 5, 2]),
             ],
         ),

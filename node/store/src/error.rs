@@ -1,4 +1,4 @@
-//! What can go wrong with kept data, in words that say where and what to do.
+//! Store errors. Their messages give the location and the remedy.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,14 +11,14 @@ pub enum StoreError {
     Full,
     /// A key, or a value, is longer than the format can hold.
     TooLong {
-        /// What is too long.
+        /// The item that is too long.
         what: &'static str,
-        /// How long it is, in bytes.
+        /// Its length, in bytes.
         len_bytes: u64,
-        /// How long it may be, in bytes.
+        /// The maximum length, in bytes.
         max_bytes: u64,
     },
-    /// Bytes on media are not what was written there.
+    /// Stored data is corrupt.
     Corrupt(Corrupt),
     /// The pool was written by a newer build.
     Newer {
@@ -26,37 +26,37 @@ pub enum StoreError {
         path: PathBuf,
         /// The format version found, or the unknown feature bits.
         found: String,
-        /// What this build reads.
+        /// The version or features that this build supports.
         known: String,
     },
-    /// The operating system refused.
+    /// A system call failed.
     Io {
-        /// What was being done, with the file it was done to.
+        /// The operation and its file.
         doing: String,
         /// The error.
         source: std::io::Error,
     },
-    /// A sync failed before: what is durable is unknown, so nothing more is written.
+    /// An earlier sync failed. The durable state is unknown, so no more writes are accepted.
     Stopped(String),
-    /// The code that worked on the pool has panicked, with this message.
+    /// Code operating on the pool panicked with this message.
     Panicked(String),
-    /// The writer has given up a trial in its middle, with this reply for its client.
+    /// The writer aborted a speculative execution, with this reply for the client.
     Refused(String),
 }
 
-/// Where damage was found.
+/// Location and description of corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corrupt {
-    /// What lies there, and what is wrong with it.
+    /// The corrupt item and its defect.
     pub what: String,
     /// Byte offset in the pool file.
     pub offset: u64,
-    /// The pool file, when known where the error is made.
+    /// The pool file, if known.
     pub path: Option<PathBuf>,
 }
 
 impl StoreError {
-    /// Damage at `offset`.
+    /// Corruption at `offset`.
     #[cold]
     #[inline(never)]
     pub fn corrupt(what: impl Into<String>, offset: u64) -> StoreError {
@@ -70,14 +70,14 @@ impl StoreError {
         StoreError::Io { doing: doing.into(), source }
     }
 
-    /// Whether the medium had no room for what was wanted, which others may give back.
+    /// Whether the storage is out of space, which may be temporary.
     pub fn is_no_room(&self) -> bool {
         matches!(self, StoreError::Io { source, .. } if is_no_room(source))
     }
 }
 
-/// Whether the system says that there is no room: on the disk, under a quota, in a file as long as
-/// `ulimit -f` allows, or in the memory that a control group allows to files of memory.
+/// Whether the error means out of space: a full disk, a quota, `ulimit -f`, or a cgroup's memory
+/// limit on tmpfs.
 pub(crate) fn is_no_room(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{FileTooLarge, OutOfMemory, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge | OutOfMemory)

@@ -1,10 +1,8 @@
-//! What must hold for any bytes whatever: one body for pools and one for logs, run by the fuzzer
-//! (`tests/fuzz`) and, from a seed, by `cargo test`. Not for use: the bodies panic, that is their
-//! purpose.
+//! Fuzz targets for pools and logs, run by the fuzzer (`tests/fuzz`) and, from a seed, by `cargo
+//! test`. Test-only: they panic on failure.
 //!
-//! Bytes that came by chance never pass a checksum. So most inputs are edits of a sound sample, and
-//! half of them have the checksums made to fit again: what lies behind a checksum is not trusted to
-//! make sense either.
+//! Random bytes never pass a checksum, so most inputs are mutations of a valid sample, and half of
+//! those have their checksums recomputed: data with a valid checksum is not trusted either.
 
 use crate::alloc::{slab_at, slab_of};
 use crate::blob::{Encoding, Meta, Type};
@@ -27,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 const CAPACITY: u64 = 24 << 20;
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
-/// Elements that a reader goes through before it has seen enough.
+/// Maximum number of elements to read.
 const ENOUGH: u32 = 20_000;
 
 // -------------------------------------------------------------------------------------- pools
@@ -40,7 +38,7 @@ struct Checksummed {
     crc_at: usize,
 }
 
-/// A small pool with every kind of block in it, and where they are.
+/// A small pool with every kind of block, and their locations.
 struct Sample {
     pages: Pages,
     places: Vec<Checksummed>,
@@ -130,7 +128,6 @@ fn places(bytes: &[u8]) -> Vec<Checksummed> {
     found
 }
 
-/// The bytes of a place.
 fn read(pages: &Pages, place: Checksummed) -> Vec<u8> {
     let mut bytes = vec![0; place.len];
     for (n, piece) in bytes.chunks_mut(8).enumerate() {
@@ -145,7 +142,7 @@ fn write(pages: &mut Pages, place: Checksummed, bytes: &[u8]) {
     }
 }
 
-/// Six bytes an edit: which place, where in it, what to do, with what.
+/// Applies mutations of six bytes each: region, offset, operation and operand.
 fn edited(edits: &[u8], fits: bool) -> Pages {
     let Sample { pages, places } = sample();
     let mut pages = pages.clone();
@@ -159,7 +156,7 @@ fn edited(edits: &[u8], fits: bool) -> Pages {
             0 => bytes[at] = value,
             1 => bytes[at] ^= 1 << (value % 8),
             2 => bytes[word].fill(value),
-            // A pointer to somewhere else, with the tag it had.
+            // Redirect a pointer, keeping its tag.
             _ => {
                 let to = places[usize::from(value) * places.len() / 256].at.to_le_bytes();
                 let offset_bytes = OFFSET_BITS as usize / 8;
@@ -187,9 +184,9 @@ fn crc_of(place: Checksummed, bytes: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// A pool of any bytes is checked, opened, read and written to without a panic, in time and memory
-/// that its size bounds. The first byte says how the others are meant: as the pool itself, or as
-/// edits of a sample, with checksums that fit or not.
+/// Checks, opens, reads and writes an arbitrary pool. This must not panic, and time and memory must
+/// be bounded by the pool's size. The first byte selects the meaning of the rest: raw pool bytes,
+/// or mutations of a sample with or without recomputed checksums.
 pub fn pool(data: &[u8]) {
     let [control, rest @ ..] = data else { return };
     let pages = match control % 4 {
@@ -197,7 +194,7 @@ pub fn pool(data: &[u8]) {
         mode => edited(rest, mode == 1),
     };
     let mem = || Arc::new(Mem::new(Box::new(HeapMedia::with_pages(&pages, CAPACITY))));
-    // Errors are what is wanted of most.
+    // Most inputs are expected to fail.
     let _ = check(mem(), true, &mut |_, _| {});
     let Ok((store, ..)) = Store::open(mem(), &OPTIONS) else { return };
     let _ = read_all(&store.view());
@@ -224,7 +221,7 @@ fn read_all(view: &View<'_>) -> Result<()> {
             cursor = view.scan(Db(db), cursor, &mut |record| {
                 seen += 1;
                 record.key()?;
-                // Bounded, for a length is believed: what is not there counts as zeros.
+                // Bounded, because the length is trusted and missing chunks read as zeros.
                 record.value().read(0..1 << 20, |_| {})?;
                 let Some(tree) = view.tree(record) else { return Ok(seen < ENOUGH) };
                 let mut elements = 0;
@@ -288,7 +285,8 @@ fn change_all(store: &mut Store, committer: &mut Committer) -> Result<()> {
 
 const SEGMENT_BYTES: u64 = 16 << 10;
 const SHARD: ShardId = ShardId(1);
-/// Before the sample's first entry: a mark that errs in its range speaks of more than any memory.
+/// Index before the sample's first entry. Large, so that a mark with a wrong range claims more
+/// entries than fit in memory.
 const BEFORE: u64 = 1 << 60;
 
 fn log_options(dir: &Path) -> LogOptions {
@@ -303,7 +301,7 @@ fn append(log: &Log, index: u64) -> LogResult<()> {
     log.append_now(&[Entry { shard: SHARD, term, index, kind, payload: &[&payload], crc: None }])
 }
 
-/// The files of a log of some segments, by name, made in `dir`, which is empty.
+/// Builds a multi-segment log in the empty directory `dir`. Returns its files, sorted by name.
 fn sample_log(dir: &Path) -> &'static [(String, Vec<u8>)] {
     static SAMPLE: OnceLock<Vec<(String, Vec<u8>)>> = OnceLock::new();
     SAMPLE.get_or_init(|| {
@@ -311,8 +309,8 @@ fn sample_log(dir: &Path) -> &'static [(String, Vec<u8>)] {
         for index in 1..=250 {
             append(&log, BEFORE + index).expect("memory takes it");
         }
-        // Then the first segment holds nothing: what is read begins with a mark that speaks of
-        // what lay there, of which some was copied, and the rest purged.
+        // Empty the first segment, so that recovery starts with a mark for its entries, some
+        // relocated and the rest purged.
         log.relocate(SEGMENT_BYTES as usize).expect("memory takes it");
         log.purge(SHARD, LogId::new(Term(1), LogIndex(BEFORE + 90))).expect("memory takes it");
         log.close().expect("memory takes it");
@@ -330,10 +328,10 @@ fn sample_log(dir: &Path) -> &'static [(String, Vec<u8>)] {
     })
 }
 
-/// A log of any bytes is looked at and opened, replayed and appended to without a panic; what was
-/// opened and appended to opens again. The first byte says how the others are meant: as a segment
-/// file, or as edits of a sample, with checksums that fit or not. `dir` is an empty directory, best
-/// in memory, and is empty again afterwards.
+/// Inspects, opens, replays and appends to an arbitrary log. This must not panic, and a log that
+/// accepted an append must reopen. The first byte selects the meaning of the rest: a raw segment
+/// file, or mutations of a sample with or without recomputed checksums. `dir` must be empty,
+/// preferably on tmpfs, and is left empty.
 pub fn log(dir: &Path, data: &[u8]) {
     let [control, rest @ ..] = data else { return };
     let mut files = sample_log(dir).to_vec();
@@ -345,7 +343,7 @@ pub fn log(dir: &Path, data: &[u8]) {
     for (name, bytes) in &files {
         std::fs::write(dir.join("log").join(name), bytes).expect("a file of ours");
     }
-    // Errors are what is wanted of most.
+    // Most inputs are expected to fail.
     let _ = Log::look(&dir.join("log"));
     if let Ok(last) = use_log(dir) {
         let (log, _) = Log::open(&log_options(dir)).expect("a log that was closed in order");
@@ -370,7 +368,7 @@ fn use_log(dir: &Path) -> LogResult<LogId> {
     Ok(last.expect("an entry was appended"))
 }
 
-/// Five bytes an edit: which file, where in it, what to do, with what.
+/// Applies mutations of five bytes each: file, offset, operation and operand.
 fn edit_log(files: &mut [(String, Vec<u8>)], edits: &[u8], fits: bool) {
     for edit in edits.chunks_exact(5).take(8) {
         let [which, at, at_high, what, value] = *edit else { continue };
@@ -389,7 +387,7 @@ fn edit_log(files: &mut [(String, Vec<u8>)], edits: &[u8], fits: bool) {
     }
 }
 
-/// Makes all checksums fit, also those by which a segment names the end of the one before it.
+/// Recomputes all checksums, including those that chain a segment to its predecessor.
 fn seal_log(files: &mut [(String, Vec<u8>)]) {
     use log_layout::header::{GENERATION, PREV_CRC, PREV_GENERATION};
     let whole = |bytes: &&mut Vec<u8>| bytes.len() >= log_layout::HEADER_BYTES;
@@ -405,8 +403,7 @@ fn seal_log(files: &mut [(String, Vec<u8>)]) {
     }
 }
 
-/// Makes all checksums of a segment fit, record by record as far as their lengths lead. Returns
-/// that of the last record.
+/// Recomputes a segment's checksums, following record lengths. Returns the last record's checksum.
 fn seal_segment(bytes: &mut [u8]) -> u32 {
     use log_layout::{HEADER_BYTES, RECORD_BYTES, header, record};
     let get = |bytes: &[u8], at: usize| {
@@ -422,7 +419,7 @@ fn seal_segment(bytes: &mut [u8]) -> u32 {
     let mut at = HEADER_BYTES;
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= RECORD_BYTES) {
         let len = get(rest, record::PAYLOAD_LEN) as usize;
-        // Behind the last record there are zeros.
+        // Zeros follow the last record.
         let is_record = rest[record::KIND] != 0;
         let Some(payload) = rest.get(RECORD_BYTES..RECORD_BYTES + len).filter(|_| is_record) else {
             break;
@@ -443,7 +440,7 @@ fn seal_segment(bytes: &mut [u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// Else the half of the inputs that is to get past checksums does not.
+    /// Otherwise the inputs meant to pass checksum validation would fail it.
     #[test]
     fn checksums_that_are_made_to_fit_are_those_that_were_there() {
         let Sample { pages, places } = sample();
@@ -481,7 +478,7 @@ mod tests {
         for (name, bytes) in &files {
             std::fs::write(dir.path().join("log").join(name), bytes).expect("a file of ours");
         }
-        // All that was claimed and is not there is purged later on.
+        // All entries that are claimed but missing are purged later.
         let last = use_log(dir.path()).expect("a log that makes sense");
         assert_eq!(last.index, LogIndex(BEFORE + 251));
     }

@@ -1,8 +1,8 @@
-//! SipHash-1-3 (Aumasson and Bernstein, 2012): the keyed hash that places keys in tries. Its key is
-//! drawn once for a cluster, so that nobody outside can choose keys that collide.
+//! SipHash-1-3 (Aumasson and Bernstein, 2012), the keyed hash of the tries. Its key is chosen at
+//! random once per cluster, so that clients cannot craft collisions.
 
-/// Spreads a seed over all 64 bits, so that seeds that follow one another draw what has nothing to
-/// do with one another (splitmix64; Steele, Lea and Flood, 2014).
+/// Mixes a seed so that consecutive seeds give uncorrelated values (splitmix64; Steele, Lea and
+/// Flood, 2014).
 #[inline]
 pub fn mix(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,7 +1,7 @@
-//! Blocks under copy-on-write: made, owned, freed.
+//! Copy-on-write blocks: allocation, ownership and freeing.
 //!
-//! A block born in the current epoch is changed in place; one born earlier is copied first, and
-//! the copy changed, and so up to the root.
+//! A block born (written) in the current epoch is *owned*, and is modified in place. An older block
+//! is copied first, as is its path up to the root.
 
 use crate::alloc::{Alloc, event};
 use crate::error::{Result, StoreError};
@@ -36,16 +36,16 @@ pub struct Head {
     pub birth: u64,
     /// One of `layout::pool::kind`.
     pub kind: u8,
-    /// The kind's own byte.
+    /// Kind-specific byte.
     pub aux: u8,
-    /// The kind's own half word.
+    /// Kind-specific 32-bit field.
     pub count: u32,
 }
 
 /// Reads a block's header.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when it lies outside the pool.
+/// [`StoreError::Corrupt`] when it is outside the pool.
 #[inline(always)]
 pub fn head(mem: &Mem, block: Offset) -> Result<Head> {
     let word = mem.word(block)?;
@@ -77,20 +77,21 @@ fn not_the_kind(block: Offset, kind: u8, name: &str) -> StoreError {
 pub struct Heap {
     pub(crate) mem: Arc<Mem>,
     pub(crate) alloc: Alloc,
-    /// The current epoch: births of what is written now.
+    /// The current epoch, which new blocks get as their birth epoch.
     pub(crate) epoch: u64,
-    /// Epoch of the newest snapshot, 0 without one: what was born up to it outlives its death.
+    /// Epoch of the newest snapshot, or 0. Blocks born up to this epoch are retained when freed.
     pub(crate) keep_upto: u64,
-    /// What has died and is kept, and is not entered under its snapshot yet.
+    /// Retained blocks not yet recorded under their snapshot.
     pub(crate) kept: Vec<Offset>,
-    /// Epoch of the fork that the database descends from which is being changed; 0 without one. Blocks that were
-    /// born up to it belong to a fork.
+    /// Epoch of the parent fork of the database being modified, or 0. Blocks born up to this epoch
+    /// belong to a fork.
     pub(crate) shared_upto: u64,
-    /// Such blocks that the database has given up, each with its length as the tag. They are not noted in the pool yet.
+    /// Fork blocks that the database has released, each tagged with its length. Not yet recorded in
+    /// the pool.
     pub(crate) left: Vec<u64>,
-    /// Where the next process may go on, should this one end.
+    /// State from which the next process can resume.
     pub(crate) resume: Option<Resume>,
-    /// The bytes that a trial in place has written over.
+    /// Undo log for in-place speculative execution.
     pub(crate) undo: Undo,
     /// The checksums of the entry that is being applied.
     pub(crate) checksums: Option<Arc<Checksums>>,
@@ -139,11 +140,12 @@ impl Heap {
     /// Fills in the CRC of a block of `len` bytes made by [`Heap::make_sealed`].
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn seal(&mut self, block: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {
-            // A collection's blob is sealed again after each change, so its old CRC has to come back with its bytes.
+            // A collection's blob is resealed after each change, so a rollback must also restore
+            // its CRC.
             self.save(block + BLOCK_CRC as u64, 4)?;
         }
         self.mem.seal_block(block, Alloc::block_bytes(len))
@@ -161,8 +163,8 @@ impl Heap {
         Ok(block)
     }
 
-    /// Notes what is about to be written over, which may have been there at the last savepoint or before a trial.
-    /// A write into a block that was just made needs no note.
+    /// Saves bytes about to be overwritten to the savepoint and speculation undo logs. Not needed
+    /// for a newly allocated block.
     #[inline]
     fn save(&mut self, at: Offset, len: usize) -> Result<()> {
         if self.undo.is_on {
@@ -177,7 +179,7 @@ impl Heap {
     /// Writes bytes into an owned block.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when they would lie outside the pool.
+    /// [`StoreError::Corrupt`] when they would be outside the pool.
     #[inline]
     pub(crate) fn store(&mut self, at: Offset, bytes: &[u8]) -> Result<()> {
         self.save(at, bytes.len())?;
@@ -187,7 +189,7 @@ impl Heap {
     /// Moves bytes within owned blocks; ranges may overlap.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a range leaves the pool.
+    /// [`StoreError::Corrupt`] when a range is out of bounds.
     pub(crate) fn shift(&mut self, from: Offset, to: Offset, len: usize) -> Result<()> {
         if len == 0 || from == to {
             return Ok(());
@@ -196,10 +198,10 @@ impl Heap {
         self.mem.shift(from, to, len)
     }
 
-    /// Rewrites the header of an owned block, born now.
+    /// Rewrites the header of an owned block, with the current epoch as its birth.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn set_head(&mut self, block: Offset, kind: u8, aux: u8, count: u32) -> Result<()> {
         self.save(block, HEADER)?;
@@ -216,7 +218,7 @@ impl Heap {
     /// Sets the count of an owned block.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn set_count(&mut self, block: Offset, count: u32) -> Result<()> {
         if self.mem.half(block + 8)? == count {
@@ -229,13 +231,13 @@ impl Heap {
     /// Whether the block may be changed in place.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline(always)]
     pub fn owns(&self, block: Offset) -> Result<bool> {
         Ok(self.mem.word(block)? & BIRTH_MASK == self.epoch)
     }
 
-    /// The block itself when it may be changed, else a copy that may.
+    /// Returns the block if it may be modified in place, or else an owned copy.
     ///
     /// # Errors
     /// [`StoreError::Full`].
@@ -254,13 +256,13 @@ impl Heap {
         Ok(copy)
     }
 
-    /// A copy of a block, born now.
+    /// Copies a block into the current epoch.
     ///
     /// # Errors
     /// [`StoreError::Full`].
     #[inline]
     pub(crate) fn copy(&mut self, block: Offset, len: usize) -> Result<Offset> {
-        // A copy gets a checksum of its own, which must not make good what was damaged.
+        // The copy gets a new checksum, which must not mask corruption.
         self.mem.verify(block, len)?;
         let old = head(&self.mem, block)?;
         let copy = self.make(old.kind, old.aux, old.count, len)?;
@@ -268,14 +270,14 @@ impl Heap {
         Ok(copy)
     }
 
-    /// Whether the block may be changed where it lies: it is of this epoch, and its slab is not
-    /// being emptied.
+    /// Whether the block may be modified in place: it is owned, and its slab is not being
+    /// compacted.
     #[inline(always)]
     pub(crate) fn stays(&self, block: Offset) -> Result<bool> {
         Ok(self.owns(block)? && !self.alloc.is_leaving(block))
     }
 
-    /// Whether evacuation has to move the block. A copy of one that belongs to a fork would free nothing.
+    /// Whether compaction must move the block. Copying a fork's block would free nothing.
     #[inline]
     pub(crate) fn must_move(&self, block: Offset) -> bool {
         self.alloc.is_leaving(block) && !self.is_shared(block, self.shared_upto)
@@ -287,7 +289,7 @@ impl Heap {
         upto > 0 && self.mem.word(block).is_ok_and(|word| word & BIRTH_MASK <= upto)
     }
 
-    /// Notes that a block of an earlier epoch died; one that a snapshot sees is kept for it.
+    /// Retires a block from an earlier epoch. A block visible to a fork or snapshot is retained.
     #[inline]
     fn bury(&mut self, block: Offset, birth: u64, len: usize) -> Result<()> {
         if birth <= self.shared_upto {
@@ -370,16 +372,16 @@ impl Heap {
     /// Reads the pointer in a cell.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn get(&self, cell: Cell) -> Result<u64> {
         self.mem.word(cell.at)
     }
 
-    /// Writes the pointer in a cell of an owned block. One that is there already needs no note either.
+    /// Writes a pointer into a cell of an owned block. An unchanged value skips the undo log too.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline]
     pub fn set(&mut self, cell: Cell, pointer: u64) -> Result<()> {
         if self.mem.word(cell.at)? == pointer {
@@ -390,7 +392,7 @@ impl Heap {
     }
 }
 
-/// What the tests of the structures share.
+/// Shared helpers for data structure tests.
 #[cfg(test)]
 pub(crate) mod testing {
     use super::Heap;

@@ -1,7 +1,8 @@
-//! database -> slot -> trie -> blob: keys by name, with their counts, deadlines and dropped trees.
+//! The keyspace (database -> slot -> trie -> blob), with its counts, expiry times and dropped
+//! trees.
 //!
-//! Everything here hangs under one root block. A writer owns the path from the root before it
-//! changes a leaf; a reader needs only the root's offset.
+//! Everything is reachable from one root block. A writer owns the path from the root before it
+//! modifies a leaf; a reader needs only the root's offset.
 
 pub use cold::Lookup;
 pub use db::Db;
@@ -47,7 +48,7 @@ pub use slot::{Change, EachChange};
 pub use walk::{CURSOR_HASH_BITS, Visit, cursor_at};
 pub use weights::SlotWeights;
 
-/// A key with what its name decides: computed once a command.
+/// A key with its slot and hash, computed once per command.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Key<'a> {
     /// The name.
@@ -58,9 +59,9 @@ pub struct Key<'a> {
     pub hash: u64,
 }
 
-/// What a key counts as beside its blob: an entry in a leaf two thirds full, and the directory above.
+/// Per-key overhead: an entry in a two-thirds-full leaf, plus its share of the directories.
 const KEY_BYTES: u64 = 16;
-/// The bytes that each deadline of a database counts as while its expiry tree may list keys.
+/// Per-TTL overhead, charged while a database's expiry tree may still list keys.
 const DEADLINE_BYTES: u64 = 48;
 
 /// Blobs of a trie, looked up by key.
@@ -87,7 +88,7 @@ pub(crate) struct SlotEntry {
 }
 
 impl SlotEntry {
-    /// Adds to the slot's keys, keys with a deadline, and bytes.
+    /// Adds to the slot's counts of keys, keys with a TTL, and bytes.
     fn count(self, heap: &mut Heap, keys: i64, deadlines: i64, bytes: i64) -> Result<()> {
         let counts = Cell { at: self.trie.at + 8 };
         let old = heap.get(counts)?;
@@ -100,7 +101,7 @@ impl SlotEntry {
     }
 }
 
-/// What a change did to the counts.
+/// A change in the counts.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 struct Delta {
     keys: i64,
@@ -126,7 +127,7 @@ impl Delta {
 }
 
 impl Store {
-    /// The live tree, to read from.
+    /// Returns a read view of the live tree.
     #[inline]
     pub fn view(&self) -> View<'_> {
         let view = View::new(&self.heap.mem, self.root, self.hash_key);
@@ -140,7 +141,7 @@ impl Store {
         self.view().key(bytes)
     }
 
-    /// The same for a key whose slot is known.
+    /// Hashes a key whose slot is already known.
     #[inline]
     pub fn key_in<'k>(&self, slot: SlotId, bytes: &'k [u8]) -> Key<'k> {
         debug_assert_eq!(slot, slot_of(bytes));
@@ -161,7 +162,7 @@ impl Store {
         self.view().get(db, key)
     }
 
-    /// Changes setting `number` of the shard; None makes it the default.
+    /// Sets shard setting `number`; `None` restores the default.
     ///
     /// # Errors
     /// [`StoreError::Full`]; [`StoreError::TooLong`] when there is no such setting.
@@ -219,7 +220,7 @@ impl Store {
         ByKey { key: key.bytes, hash_key: self.hash_key }
     }
 
-    /// Owns the path from the root to a slot's entry, making it where there is none.
+    /// Owns the path from the root to a slot's entry, creating missing blocks.
     pub(crate) fn own_slot(&mut self, db: Db, slot: SlotId) -> Result<SlotEntry> {
         let high_cell = word_of(self.own_row(db)?, root::SLOTS);
         if db.is_flat() {
@@ -241,7 +242,7 @@ impl Store {
         Ok(self.root)
     }
 
-    /// Owns what is known of a database.
+    /// Owns a database's row (its roots and counts).
     #[inline(always)]
     pub(crate) fn own_row(&mut self, db: Db) -> Result<Cell> {
         if db.0 >= Db::CLASSIC {
@@ -269,7 +270,7 @@ impl Store {
         self.row(db)
     }
 
-    /// The same, where it is owned already.
+    /// Returns a database's row, which must already be owned.
     #[inline]
     pub(crate) fn row(&self, db: Db) -> Result<Cell> {
         let row = self.view().row(db)?;
@@ -304,10 +305,10 @@ impl Store {
         Ok(())
     }
 
-    /// Empties a database, and what follows from its keys. Both are freed later, piece by piece.
+    /// Empties a database and its derived data. Both are freed incrementally later.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Full`] when even the reserve is exhausted.
     pub fn drop_db(&mut self, db: Db) -> Result<()> {
         if !db.is_derived() {
             self.set_file_bytes(db, 0)?;
@@ -333,10 +334,10 @@ impl Store {
         Ok(())
     }
 
-    /// Exchanges two databases of the same [form](Db::is_flat), with what follows from their keys.
+    /// Swaps two databases of the same [form](Db::is_flat), including their derived data.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Full`] when even the reserve is exhausted.
     pub fn swap_db(&mut self, a: Db, b: Db) -> Result<()> {
         if self.view().may_have_block(a) || self.view().may_have_block(b) {
             return self.swap_states(a, b);
@@ -359,10 +360,10 @@ impl Store {
         Ok(())
     }
 
-    /// What the content of all databases counts as, in bytes: decided by content alone, so that
-    /// every replica admits the same writes. Receipts do not count, since replicas may keep different replies.
+    /// Accounted size of all databases, in bytes. Depends only on content, so that every replica
+    /// admits the same writes. Excludes dedup records, since replicas may store different replies.
     pub fn content_bytes(&self) -> u64 {
-        // Each write of a script asks, so a block is looked up once for all its rows.
+        // Called for each write of a script, so look up each block once for all its rows.
         let view = self.view();
         let rows = |first: Db, count: usize| -> u64 {
             let Ok(Some(first)) = view.verified_row(first) else { return 0 };
@@ -370,34 +371,34 @@ impl Store {
             rows.map(|row| view.bytes_in(row)).sum()
         };
         let classic = Db::CLASSIC as usize;
-        // The row of the stages follows those of the keys.
+        // The staging database's row follows those of the user databases.
         let all = rows(Db(0), classic + 1) + rows(Db(0).derived(), classic) + view.totals().bytes;
         if self.has_fourth_engine() { all.saturating_sub(self.receipts_bytes()) } else { all }
     }
 
-    /// The bytes of all receipts.
+    /// Total size of the dedup records.
     pub fn receipts_bytes(&self) -> u64 {
         SenderKind::ALL.into_iter().map(|kind| self.view().receipt_bytes(kind)).sum()
     }
 
-    /// The bytes that a key counts as, with its entry in the trie.
+    /// Accounted size of a key, including its trie entry.
     pub fn counted_bytes(record: &Record<'_>) -> u64 {
         record.bytes() + KEY_BYTES
     }
 
-    /// The same with its entry in the expiry tree, if it would get one.
+    /// Accounted size of a key, including its expiry tree entry if it would get one.
     pub fn cost_of(&self, record: &Record<'_>) -> u64 {
         let is_listed = record.deadline_ms().is_some() && !self.has_fourth_engine();
         Store::counted_bytes(record) + if is_listed { DEADLINE_BYTES } else { 0 }
     }
 
-    /// The longest key, field or member that may be written. Older builds take none that does not fit
-    /// in its blob, and the operation of [`Store::fill_limit`] says that there are none any more.
+    /// Maximum length of a key, field or member. Older builds require it to fit in its blob; the
+    /// [`Store::fill_limit`] operation signals that no such build remains.
     pub fn key_max(&self) -> usize {
         if self.fills_limit() { KEY_MAX } else { KEY_INLINE_MAX }
     }
 
-    /// Refuses a key, a field or a member that is too long; `what` says which of them it is.
+    /// Rejects a key, field or member that is too long. `what` names it in the error.
     ///
     /// # Errors
     /// [`StoreError::TooLong`].
@@ -422,19 +423,19 @@ impl Store {
         Ok(())
     }
 
-    /// Upper bound of what a put of such a key adds to [`Store::content_bytes`].
+    /// Upper bound on the growth of [`Store::content_bytes`] from putting such a key.
     #[inline]
     pub fn cost(key_len: usize, value_len: u64) -> u64 {
         content_bytes(key_len, value_len, true) + KEY_BYTES + DEADLINE_BYTES
     }
 
-    /// Whether a value of that length lies in the blob of its key.
+    /// Whether a value of this length fits in its key's blob.
     pub fn holds_inline(key_len: usize, value_len: u64) -> bool {
         blob::is_inline(key_len, value_len)
     }
 }
 
-/// A word of what is known of a database, which begins at `row`.
+/// Returns a word of the database row that starts at `row`.
 pub(crate) fn word_of(row: Cell, word: usize) -> Cell {
     Cell { at: row.at + word as u64 * 8 }
 }
@@ -448,7 +449,7 @@ pub(crate) fn row_bytes(mem: &Mem, row: Cell) -> Result<u64> {
     Ok(word(root::BYTES)?.wrapping_add(entries).wrapping_add(deadlines))
 }
 
-/// The trees of a row, as a list of dropped trees names them. Only a pointer to a trie has a tag.
+/// Returns a row's trees, each with its dropped-tree kind. Only trie pointers have a tag.
 pub(crate) fn trees_of_row(mem: &Mem, row: Cell) -> Result<[(u64, u64); 2]> {
     let keys = mem.word(word_of(row, root::SLOTS).at)?;
     let is_trie = keys >> pool::OFFSET_BITS != 0;

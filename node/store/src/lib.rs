@@ -1,10 +1,13 @@
-//! What is kept: media, pool, allocator, trie, B+tree, Raft log files. The only unsafe code of the
-//! workspace.
+//! The storage layer: media, pool, allocator, trie, B+tree and Raft log files. Contains the
+//! workspace's only unsafe code.
 //!
-//! Knows no clock, no randomness, no sockets: times and seeds come in with each operation.
-//! Rooms, bottom up: `layout` (bytes on media) < `media` < `persist` < `alloc` < `heap` <
-//! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`, `trial` < `artifacts`, `limit`, `snapshot`, `evacuate`,
-//! `check` < `transfer`; `log` and `cells` stand beside them, on `layout` and `media`; `signs` and `vectors` stand alone; `fuzzing` above all.
+//! Uses no clock, randomness or sockets: times and seeds come in with each operation.
+//!
+//! Layers, bottom up: `layout` (on-disk formats) < `media` < `persist` < `alloc` < `heap` <
+//! `btree`, `trie`, `types` < `blob` < `order`, `list` < `keyspace`, `databases`, `pool`,
+//! `speculation` < `artifacts`, `limit`, `snapshot`, `compaction`, `check` < `transfer`. `log` and
+//! `cells` build on `layout` and `media`; `signs` and `vectors` are independent; `fuzzing` is on
+//! top.
 
 #[cfg(test)]
 extern crate self as cairn_store;

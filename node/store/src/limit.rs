@@ -1,20 +1,20 @@
-//! The memory limit that replicas agree on: how much content it admits, and what the pool may take on its
-//! medium for that.
+//! The replicated memory limit: how much content it admits, and how much storage the pool may use
+//! for it.
 
 use crate::layout::pool::{FILLS_LIMIT, SPREAD};
 use crate::pool::Store;
 
-/// What a pool may take beyond its limit for slabs that are part filled and for deletes when it is full...
+/// Fixed headroom above the limit, for partly filled slabs and for deletes in a full pool.
 const BESIDE_BYTES: u64 = 8 << 20;
-/// ... and, as a part of the limit, for fragments and the copies that copy-on-write holds on to.
+/// The limit divided by this is further headroom, for fragmentation and copy-on-write copies.
 const BESIDE_PART: u64 = 8;
 
-/// What the pool may take on its medium under a limit that content fills.
+/// Returns the pool capacity for a limit that content may fill completely.
 pub const fn pool_bytes(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_add(limit_bytes / BESIDE_PART + BESIDE_BYTES)
 }
 
-/// The largest limit whose pool takes no more than so much.
+/// Returns the largest limit whose pool fits in `pool_bytes`.
 pub const fn limit_within(pool_bytes: u64) -> u64 {
     pool_bytes.saturating_sub(BESIDE_BYTES) / (BESIDE_PART + 1) * BESIDE_PART
 }
@@ -25,29 +25,29 @@ impl Store {
         self.limit_bytes
     }
 
-    /// Takes note that some keys are in other pools: older builds do not open this one from its next commit on.
+    /// Marks the data as sharded. Older builds refuse this pool from its next checkpoint on.
     pub fn note_spread(&mut self) {
         self.features |= SPREAD;
     }
 
-    /// Sets the shard's memory limit: an operation of the log, for every replica must admit the
-    /// same writes.
+    /// Sets the shard's memory limit. This goes through the log, because every replica must admit
+    /// the same writes.
     pub fn set_limit_bytes(&mut self, limit_bytes: u64) {
         self.limit_bytes = limit_bytes;
     }
 
-    /// Whether content may come to all of the limit.
+    /// Whether content may use the full limit.
     pub fn fills_limit(&self) -> bool {
         self.features & FILLS_LIMIT != 0
     }
 
-    /// Has content come to all of the limit from here on: an operation of the log too, and one that older
-    /// builds do not know. Until then a part of the limit is kept back.
+    /// Lets content use the full limit; until then part of it is reserved. This is a log operation
+    /// that older builds do not support.
     pub fn fill_limit(&mut self) {
         self.features |= FILLS_LIMIT;
     }
 
-    /// Content that such a limit admits.
+    /// Bytes of content that this limit admits.
     pub fn admitted_bytes(&self, limit_bytes: u64) -> u64 {
         if self.fills_limit() {
             return limit_bytes;
@@ -56,7 +56,7 @@ impl Store {
         percent * 85 - (7 << 20).min(percent * 35)
     }
 
-    /// What the pool may take on its medium under such a limit.
+    /// Returns the pool capacity for this limit.
     pub fn capacity_under(&self, limit_bytes: u64) -> u64 {
         if self.fills_limit() { pool_bytes(limit_bytes) } else { limit_bytes }
     }
@@ -66,7 +66,7 @@ impl Store {
         self.overflow_bytes(self.limit_bytes, bytes) == 0
     }
 
-    /// How much content is too much under a limit (0: none), were there `more_bytes` of it.
+    /// Bytes by which content would exceed a limit (0 is unlimited) after growing by `more_bytes`.
     pub fn overflow_bytes(&self, limit_bytes: u64, more_bytes: u64) -> u64 {
         let admitted = if limit_bytes == 0 { u64::MAX } else { self.admitted_bytes(limit_bytes) };
         self.content_bytes().saturating_add(more_bytes).saturating_sub(admitted)

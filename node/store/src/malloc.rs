@@ -1,24 +1,25 @@
-//! The allocator's handling of memory that is free again. This module is here because setting that is unsafe. Only the
-//! node sets it.
+//! Tunes how malloc handles freed memory. Used only by the node, but lives here because it is
+//! unsafe.
 
-/// Blocks up to this length come from memory that the process has.
+/// Allocations up to this size come from the heap instead of `mmap`.
 #[cfg(target_env = "gnu")]
 const REUSED_MAX: libc::c_int = 16 << 20;
-/// So much of that stays with each of its arenas.
+/// Free memory that each arena may retain.
 #[cfg(target_env = "gnu")]
 const KEPT_MAX: libc::c_int = 48 << 20;
 
-/// Has the buffers of long values used again. Each was given back to the system before, and cost fresh pages the next
-/// time: half of what a value of 4 MiB took.
+/// Makes malloc reuse large buffers instead of returning them to the OS. Faulting in fresh pages
+/// would be half the cost of a 4 MiB value.
 #[cfg(all(target_env = "gnu", not(miri)))]
 pub fn reuse_long_buffers() {
     for (what, bytes) in [(libc::M_MMAP_THRESHOLD, REUSED_MAX), (libc::M_TRIM_THRESHOLD, KEPT_MAX)]
     {
-        // SAFETY: mallopt takes two numbers and any time; it answers 0 where it keeps what it had.
+        // SAFETY: mallopt takes two integers and may be called at any time; on failure it returns 0
+        // and changes nothing.
         unsafe { libc::mallopt(what, bytes) };
     }
 }
 
-/// Other allocators have ways of their own.
+/// No-op for other allocators.
 #[cfg(not(all(target_env = "gnu", not(miri))))]
 pub fn reuse_long_buffers() {}

@@ -1,6 +1,7 @@
-//! Moments between two stores, for tests: what a process that is killed there would leave.
+//! Test hooks between two memory stores, to capture the state that a kill at that point would
+//! leave.
 //!
-//! In builds with debug assertions alone.
+//! Only in builds with debug assertions.
 
 use std::cell::RefCell;
 
@@ -10,17 +11,17 @@ thread_local! {
     static NEXT: RefCell<Option<(u64, Look)>> = const { RefCell::new(None) };
 }
 
-/// Has `look` called before the store that comes after so many others of this thread.
+/// Calls `look` just before the store that follows `stores` more stores on this thread.
 pub fn look_after(stores: u64, look: impl FnOnce() + 'static) {
     NEXT.set(Some((stores, Box::new(look))));
 }
 
-/// Gives that up; says whether it was still to come.
+/// Cancels the hook. Returns whether it was still pending.
 pub fn look_no_more() -> bool {
     NEXT.take().is_some()
 }
 
-/// Stands before each store.
+/// Called before each store.
 pub(crate) fn pass() {
     let look = NEXT.with_borrow_mut(|next| match next {
         Some((0, _)) => next.take().map(|(_, look)| look),

@@ -1,8 +1,8 @@
-//! The order of a sorted set: a counted tree of {score, member's blob}, by score and then by
-//! the member's name, which is read through the blob.
+//! The order of a sorted set: a counted B+tree of {score, member's blob}, sorted by score and then
+//! by the member's name, which is read from the blob.
 //!
-//! The members themselves, with their scores as values, are somebody else's: a member must be in
-//! place before it is entered here, and is freed only after it was taken out.
+//! The caller owns the member blobs, whose values are the scores. A blob must exist before it is
+//! inserted here, and may be freed only after it is removed.
 
 use crate::blob::Record;
 use crate::btree::{Btree, Probe};
@@ -14,26 +14,26 @@ use std::cmp::Ordering;
 /// {score word, blob}.
 pub type Order = Btree<2, 0>;
 
-/// A place between the members of a sorted set.
+/// A position between the members of a sorted set.
 #[derive(Debug, Clone, Copy)]
 pub enum Bound<'a> {
     /// Before all members with this score.
     BeforeScore(f64),
-    /// Behind all members with this score.
+    /// After all members with this score.
     AfterScore(f64),
     /// Before the member of this score and name, or where it would be.
     BeforeMember(f64, &'a [u8]),
-    /// Behind the member of this score and name, or where it would be.
+    /// After the member with this score and name, or where it would be.
     AfterMember(f64, &'a [u8]),
 }
 
-/// The words of scores are ordered as the scores are. Both zeros have the same.
+/// Encodes a score as an order-preserving word. Both zeros map to the same word.
 pub fn score_word(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// The score of such a word; a zero has no sign.
+/// Decodes a score word. Zero is always positive.
 fn score_of_word(word: u64) -> f64 {
     f64::from_bits(if word >> 63 == 1 { word & !(1 << 63) } else { !word })
 }
@@ -70,7 +70,7 @@ impl Probe<2> for Bound<'_> {
     }
 }
 
-/// Enters the member whose blob lies at `at`. `root` is a cell of an owned block.
+/// Inserts the member whose blob is at `at`. `root` is a cell of an owned block.
 ///
 /// # Errors
 /// [`StoreError::Full`].
@@ -82,10 +82,10 @@ pub fn insert(heap: &mut Heap, root: Cell, score: f64, at: Offset) -> Result<()>
     Order::insert_by(heap, root, &member, &[word, at], &[]).map(|_| ())
 }
 
-/// Takes note that a member's blob was copied to `to`; that at `from` can still be read.
+/// Repoints a member whose blob was copied to `to`. The blob at `from` must still be readable.
 ///
 /// # Errors
-/// [`StoreError::Full`], and then nothing has changed; [`StoreError::Corrupt`] when it is not there.
+/// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`] when it is not there.
 pub(crate) fn moved(heap: &mut Heap, root: Cell, from: Offset, to: Offset) -> Result<()> {
     let mem = heap.mem.clone();
     let record = Record::read(&mem, from)?;
@@ -104,11 +104,11 @@ pub(crate) fn moved(heap: &mut Heap, root: Cell, from: Offset, to: Offset) -> Re
     }
 }
 
-/// Takes a member out.
+/// Removes a member.
 ///
 /// # Errors
-/// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`] when it is
-/// not there.
+/// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`] when it is not
+/// there.
 pub fn remove(heap: &mut Heap, root: Cell, score: f64, name: &[u8]) -> Result<()> {
     let member = Member { word: score_word(score), name };
     match Order::remove_by(heap, root, &member)? {
@@ -125,7 +125,7 @@ pub fn rank_of(mem: &Mem, root: Offset, score: f64, name: &[u8]) -> Result<Optio
     Order::rank_of(mem, root, &Member { word: score_word(score), name })
 }
 
-/// How many members lie below a place.
+/// Counts the members below a bound.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
@@ -133,11 +133,11 @@ pub fn count_below(mem: &Mem, root: Offset, bound: &Bound<'_>) -> Result<u64> {
     Order::rank(mem, root, bound)
 }
 
-/// Visits members from rank `from` upwards, or with `reverse` downwards, until `visit` says to
-/// stop.
+/// Visits members from rank `from`, ascending or with `reverse` descending, until `visit` returns
+/// `false`.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`]; what `visit` returns.
+/// [`StoreError::Corrupt`]; any error from `visit`.
 pub fn walk<'a>(
     mem: &'a Mem,
     root: Offset,
@@ -148,7 +148,7 @@ pub fn walk<'a>(
     Order::walk(mem, root, from, reverse, &mut |key, _, _| visit(&Record::read(mem, key[1])?))
 }
 
-/// The same upwards, but `visit` gets only scores and the offsets of blobs, which are not read.
+/// Like an ascending [`walk`], but passes only scores and blob offsets, without reading the blobs.
 ///
 /// # Errors
 /// As [`walk`].

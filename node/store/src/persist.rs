@@ -1,11 +1,11 @@
-//! Store, flush, fence: the only module that touches mapped bytes and that orders what persists.
+//! Store, flush, fence: the only module that accesses mapped bytes and orders their persistence.
 //!
-//! Who may touch what:
-//! - a block born in the current epoch is written only by the shard's writer, which holds the
-//!   pool exclusively (`&mut`), so no reader of the live tree is about;
-//! - a block of a sealed epoch never changes, but for the four bytes of its CRC, which the
-//!   committer fills in and which no one else reads before the block was loaded from media;
-//! - slab records and superblocks are touched by the committer alone once the pool is open.
+//! Access rules:
+//! - A block born in the current epoch is written only by the shard's writer, which holds the pool
+//!   exclusively (`&mut`), so the live tree has no concurrent reader.
+//! - A block of a sealed epoch is immutable, except for its four CRC bytes. The checkpointer fills
+//!   those in, and nothing else reads them until the block is loaded from storage.
+//! - Once the pool is open, only the checkpointer accesses slab records and superblocks.
 
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{BIRTH_MASK, BLOCK_CRC, CLASS_BY_WORDS, CLASS_BYTES, HEADER};
@@ -20,28 +20,29 @@ pub struct Mem {
     base: *mut u8,
     /// The medium's length, beside `base` so that a bounds check costs one load.
     len: AtomicU64,
-    /// The medium wants to know what was written; others see to that by themselves.
+    /// Whether the medium needs explicit flushes. Other media track dirty pages themselves.
     needs_flushes: bool,
     failed: AtomicBool,
-    /// Blocks below this offset need no check: they were found whole, or this run wrote them.
+    /// Blocks below this offset need no verification: they were verified, or written by this
+    /// process.
     trusted_below: AtomicU64,
-    /// What was written in epochs up to this one has its checksum.
+    /// Blocks born up to this epoch have a checksum.
     before: AtomicU64,
     /// The epoch that is being written.
     now: AtomicU64,
-    /// Held while slab records are read or wiped by the writer, written or wiped by the committer,
-    /// or cut off.
+    /// Held while the writer reads or zeroes slab records, the checkpointer writes or zeroes them,
+    /// or the file is truncated.
     pub(crate) records: parking_lot::Mutex<()>,
 }
 
 // SAFETY: the medium is Send and Sync; `base` is its mapping, valid while the medium lives; the
-// rules in the module's head say who may touch which bytes.
+// module's access rules govern concurrent use.
 unsafe impl Send for Mem {}
 // SAFETY: as for Send.
 unsafe impl Sync for Mem {}
 
 impl Mem {
-    /// Takes over a medium.
+    /// Takes ownership of a medium.
     pub fn new(media: Box<dyn Media>) -> Mem {
         let (base, len) = (media.base(), AtomicU64::new(media.len()));
         let failed = AtomicBool::new(false);
@@ -59,12 +60,12 @@ impl Mem {
         }
     }
 
-    /// The medium beneath.
+    /// The underlying medium.
     pub fn media(&self) -> &dyn Media {
         &*self.media
     }
 
-    /// What the medium promises.
+    /// The kind of storage, which determines durability.
     pub fn medium(&self) -> Medium {
         self.media.medium()
     }
@@ -79,7 +80,7 @@ impl Mem {
         Ok(())
     }
 
-    /// Sets space aside behind the end: [`Media::set_aside`].
+    /// Preallocates space past the end: [`Media::set_aside`].
     ///
     /// # Errors
     /// As [`Media::set_aside`].
@@ -87,7 +88,8 @@ impl Mem {
         self.media.set_aside(ahead)
     }
 
-    /// Cuts the medium off at `file_bytes`: [`Media::shrink`]. Nobody may know of anything behind it.
+    /// Truncates the medium to `file_bytes`: [`Media::shrink`]. Nothing past that may be
+    /// referenced.
     ///
     /// # Errors
     /// As [`Media::shrink`].
@@ -99,8 +101,8 @@ impl Mem {
         shrunk
     }
 
-    // Each access goes through here: the error is made elsewhere, so that this stays short enough to be
-    // part of whoever calls it.
+    // Every access goes through here. The error is built out of line to keep this small enough to
+    // inline.
     #[inline(always)]
     fn check(&self, offset: u64, len: usize) -> Result<*mut u8> {
         let end = offset.checked_add(len as u64);
@@ -111,11 +113,11 @@ impl Mem {
         Ok(unsafe { self.base.add(offset as usize) })
     }
 
-    /// The bytes at `offset`. They must lie behind a block's header, in a superblock or in a slab
+    /// Returns the bytes at `offset`, which must be in a block's body, a superblock or a slab
     /// record.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn bytes(&self, offset: u64, len: usize) -> Result<&[u8]> {
         let at = self.check(offset, len)?;
@@ -124,10 +126,10 @@ impl Mem {
         Ok(unsafe { std::slice::from_raw_parts(at, len) })
     }
 
-    /// The little-endian word at `offset`, which need not be aligned on media that lie.
+    /// Reads the little-endian word at `offset`, which may be unaligned in a corrupt pool.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn word(&self, offset: u64) -> Result<u64> {
         let at = self.check(offset, 8)?;
@@ -138,7 +140,7 @@ impl Mem {
     /// The little-endian half word at `offset`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline(always)]
     pub fn half(&self, offset: u64) -> Result<u32> {
         let at = self.check(offset, 4)?;
@@ -146,11 +148,11 @@ impl Mem {
         Ok(u32::from_le(unsafe { at.cast::<u32>().read_unaligned() }))
     }
 
-    /// Stores bytes. Only for blocks of the current epoch (writer), superblocks and slab records
-    /// (committer).
+    /// Stores bytes. Only for blocks of the current epoch (writer), and superblocks and slab
+    /// records (checkpointer).
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline]
     pub(crate) fn store(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         #[cfg(debug_assertions)]
@@ -165,7 +167,7 @@ impl Mem {
     /// Stores a little-endian word, as [`Mem::store`].
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline]
     pub(crate) fn store_word(&self, offset: u64, word: u64) -> Result<()> {
         #[cfg(debug_assertions)]
@@ -179,7 +181,7 @@ impl Mem {
     /// Stores a little-endian half word, as [`Mem::store`].
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     #[inline]
     pub(crate) fn store_half(&self, offset: u64, half: u32) -> Result<()> {
         #[cfg(debug_assertions)]
@@ -193,7 +195,7 @@ impl Mem {
     /// Moves bytes inside a block of the current epoch; ranges may overlap.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a range leaves the pool.
+    /// [`StoreError::Corrupt`] when a range is out of bounds.
     pub(crate) fn shift(&self, from: u64, to: u64, len: usize) -> Result<()> {
         #[cfg(debug_assertions)]
         crate::moments::pass();
@@ -207,7 +209,7 @@ impl Mem {
     /// Copies the body (not the header) of a block to a fresh one.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a range leaves the pool.
+    /// [`StoreError::Corrupt`] when a range is out of bounds.
     #[inline]
     pub(crate) fn copy_body(&self, from: u64, to: u64, len: usize) -> Result<()> {
         #[cfg(debug_assertions)]
@@ -220,7 +222,7 @@ impl Mem {
         Ok(())
     }
 
-    /// Asks the processor to fetch the line at `offset`; a wrong offset does nothing.
+    /// Prefetches the cache line at `offset`. An invalid offset is ignored.
     #[inline]
     pub fn prefetch(&self, offset: u64) {
         if offset < self.len.load(Ordering::Relaxed) {
@@ -229,29 +231,30 @@ impl Mem {
         }
     }
 
-    /// The same for so many bytes.
+    /// Prefetches `len` bytes.
     #[inline]
     pub(crate) fn prefetch_bytes(&self, offset: u64, len: usize) {
         (0..len as u64).step_by(64).for_each(|line| self.prefetch(offset + line));
     }
 
-    /// Fills in a block's CRC: by the writer for a block it has just made, by the committer for
-    /// the rest of a sealed epoch.
+    /// Fills in a block's CRC. The writer calls this for a block that it just wrote, and the
+    /// checkpointer for the rest of a sealed epoch.
     ///
-    /// The CRC's own bytes count as zeros, so that it runs over the block in one piece.
+    /// The CRC field counts as zeros, so the checksum covers the block in one pass.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     pub(crate) fn seal_block(&self, offset: u64, len: usize) -> Result<()> {
         self.store_half(offset + BLOCK_CRC as u64, 0)?;
         let crc = crc_at(offset, self.bytes(offset, len)?);
         self.store_half(offset + BLOCK_CRC as u64, crc)
     }
 
-    /// Stores the body of a block of `len` bytes that was just made, around the caches, and fills in its CRC.
+    /// Writes the body of a new block of `len` bytes with non-temporal stores, and fills in its
+    /// CRC.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the block leaves the pool.
+    /// [`StoreError::Corrupt`] when the block is out of bounds.
     pub(crate) fn stream_body(
         &self,
         offset: u64,
@@ -269,28 +272,28 @@ impl Mem {
         self.store_half(offset + BLOCK_CRC as u64, update(crc, &block[HEADER + body.len()..]))
     }
 
-    /// Whether a block's CRC fits its bytes.
+    /// Whether a block's CRC matches its bytes.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the range leaves the pool.
+    /// [`StoreError::Corrupt`] when the range is out of bounds.
     pub fn block_is_sound(&self, offset: u64, len: usize) -> Result<bool> {
         Ok(is_sound(offset, self.bytes(offset, len)?))
     }
 
-    /// From now on blocks that were written in epochs up to `before` are checked whenever they are
-    /// met, until [`Mem::trust`] says that they need not be.
+    /// Enables verification on access for blocks born up to epoch `before`, until [`Mem::trust`]
+    /// covers them.
     pub(crate) fn distrust(&self, before: u64) {
         self.before.store(before, Ordering::Relaxed);
         self.trusted_below.store(0, Ordering::Relaxed);
     }
 
-    /// What was written in epochs up to `epoch` has its checksum: who claims to be of one of them is
-    /// checked like what earlier runs wrote.
+    /// Records that blocks born up to `epoch` have checksums, so they are verified like those from
+    /// earlier runs.
     pub(crate) fn note_sealed(&self, epoch: u64) {
         self.before.fetch_max(epoch, Ordering::Relaxed);
     }
 
-    /// Blocks below `offset` have been checked.
+    /// Marks the blocks below `offset` as verified.
     pub(crate) fn trust(&self, offset: u64) {
         self.trusted_below.store(offset, Ordering::Relaxed);
     }
@@ -301,26 +304,25 @@ impl Mem {
         offset < self.trusted_below.load(Ordering::Relaxed)
     }
 
-    /// Whether there are blocks that are checked when they are met.
+    /// Whether all blocks are trusted, so that none is verified on access.
     pub(crate) fn is_trusted(&self) -> bool {
         self.trusted_below.load(Ordering::Relaxed) == u64::MAX
     }
 
-    /// The last epoch that is committed: all that it and those before it wrote has its checksum.
+    /// The last checkpointed epoch. All blocks born up to it have checksums.
     pub(crate) fn before(&self) -> u64 {
         self.before.load(Ordering::Relaxed)
     }
 
-    /// A new epoch has begun.
+    /// Sets the current epoch.
     pub(crate) fn set_now(&self, epoch: u64) {
         self.now.store(epoch, Ordering::Relaxed);
     }
 
-    /// Makes sure that a block of `len` bytes is as it was written: one that an earlier run wrote,
-    /// while nobody has checked it.
+    /// Verifies the checksum of a block of `len` bytes, unless it is already trusted.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it is not.
+    /// [`StoreError::Corrupt`] if verification fails.
     #[inline]
     pub(crate) fn verify(&self, block: u64, len: usize) -> Result<()> {
         if self.trusts(block) {
@@ -336,7 +338,7 @@ impl Mem {
             return Err(StoreError::corrupt("a block from an epoch that has not come yet", block));
         }
         if birth > self.before() {
-            // It is being written; its CRC may still be to come.
+            // The block is still being written and may not have a CRC yet.
             return Ok(());
         }
         let class = CLASS_BY_WORDS.get(len.div_ceil(8)).map(|&class| CLASS_BYTES[class as usize]);
@@ -348,12 +350,12 @@ impl Mem {
         Err(StoreError::corrupt("a block whose checksum does not fit", block))
     }
 
-    /// Whether the medium wants to be told what was written.
+    /// Whether the medium needs explicit flushes.
     pub(crate) fn needs_flushes(&self) -> bool {
         self.needs_flushes
     }
 
-    /// Notes bytes for the next fence.
+    /// Flushes a range, which the next fence makes durable.
     #[track_caller]
     #[inline]
     pub(crate) fn flush(&self, offset: u64, len: u64) {
@@ -364,12 +366,12 @@ impl Mem {
         self.media.flush(offset, len);
     }
 
-    /// Lets a fence of another thread count for what this one has flushed: [`Media::drain`].
+    /// Makes another thread's fence cover this thread's flushes: [`Media::drain`].
     pub(crate) fn drain(&self) {
         self.media.drain();
     }
 
-    /// Makes what was flushed durable.
+    /// Makes all flushed ranges durable.
     ///
     /// # Errors
     /// [`StoreError::Io`] the first time, [`StoreError::Stopped`] ever after: after a failed sync
@@ -380,7 +382,7 @@ impl Mem {
         self.synced(|media| media.fence())
     }
 
-    /// Makes durable what was flushed of `len` bytes at `offset`, and does not wait for the rest.
+    /// Makes the flushed part of `len` bytes at `offset` durable, without waiting for other ranges.
     ///
     /// # Errors
     /// As [`fence`](Self::fence).
@@ -398,7 +400,7 @@ impl Mem {
     }
 }
 
-/// Asks the processor to fetch the line at `at`.
+/// Prefetches the cache line at `at`.
 #[inline]
 pub fn prefetch<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
@@ -417,7 +419,7 @@ fn beyond_the_end(offset: u64, len: usize) -> StoreError {
     StoreError::corrupt(format!("a pointer to {len} bytes beyond the end of the pool"), offset)
 }
 
-/// Whether the CRC of `block`, which belongs at `offset`, fits its bytes.
+/// Whether the CRC of `block`, which belongs at `offset`, matches its bytes.
 pub(crate) fn is_sound(offset: u64, block: &[u8]) -> bool {
     let mut header = [0; HEADER];
     header[..BLOCK_CRC].copy_from_slice(&block[..BLOCK_CRC]);
@@ -427,7 +429,7 @@ pub(crate) fn is_sound(offset: u64, block: &[u8]) -> bool {
     crc.finalize().to_le_bytes() == block[BLOCK_CRC..HEADER]
 }
 
-/// CRC of a block, begun with its place, so that a block written elsewhere does not pass.
+/// A block's CRC, seeded with its offset to detect misdirected writes.
 fn crc_at(offset: u64, block: &[u8]) -> u32 {
     update(offset as u32, block)
 }

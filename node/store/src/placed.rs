@@ -1,5 +1,5 @@
-//! Reads the second list of a record by place, for a reader that knows which names stand where. It touches no other
-//! element on its way, and long elements can be asked for before they are needed.
+//! Positional access to a record's second list, for readers that know each name's index. It touches
+//! no other elements, and can prefetch large ones.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::persist::Mem;
 
 const LINE_BYTES: usize = 64;
 
-/// Up to `N` neighbouring elements that were found, and are not read yet.
+/// Up to `N` adjacent elements, located but not yet read.
 #[derive(Clone, Copy)]
 pub struct Placed<'a, const N: usize> {
     mem: &'a Mem,
@@ -18,7 +18,7 @@ pub struct Placed<'a, const N: usize> {
 }
 
 impl<'a> Tree<'a> {
-    /// The elements at some places, as [`Tree::names_before`] counts them.
+    /// Locates the elements in an index range, as counted by [`Tree::names_before`].
     ///
     /// # Errors
     /// [`StoreError::Corrupt`], also if there are fewer names.
@@ -43,7 +43,7 @@ impl<'a> Tree<'a> {
 }
 
 impl<'a, const N: usize> Placed<'a, N> {
-    /// The value of an element, which has this short name.
+    /// Returns the value of an element that is expected to have this short name.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`], also if it has another name.
@@ -54,7 +54,7 @@ impl<'a, const N: usize> Placed<'a, N> {
         found.ok_or_else(|| StoreError::corrupt("an element that is not in its place", 0))
     }
 
-    /// Starts fetching so many bytes of an element's value into the processor's cache.
+    /// Prefetches `len_bytes` of an element's value into the CPU cache.
     #[inline]
     pub fn prefetch(&self, at: usize, len_bytes: usize) {
         if let Item::Long(blob) = self.items[at] {
@@ -62,7 +62,7 @@ impl<'a, const N: usize> Placed<'a, N> {
         }
     }
 
-    /// In a pool that is larger than memory: reads so many bytes of all elements from the disk together.
+    /// If the pool is larger than memory, reads `len_bytes` of each element from disk in one batch.
     pub fn fetch(&self, len_bytes: usize) {
         if let Some(cache) = self.mem.media().page_cache().filter(|cache| cache.is_scarce()) {
             let mut missing = Vec::new();

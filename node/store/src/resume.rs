@@ -1,24 +1,24 @@
-//! Going on where the process before has ended, on whatever line of code that was.
+//! Fast restart: resumes from the previous process's state, wherever it was killed.
 //!
-//! What a process has stored in a mapped file outlives it: the kernel keeps the pages. So the pool's bytes are
-//! all there after a kill. What is missing is what the writer knows in memory alone: which root counts, and
-//! which blocks were allocated and freed since the last commit. All of that goes into a file beside the pool
-//! at each *savepoint*, which is the end of a log entry; and what is written over in between is noted in an
-//! undo log first. The next process takes the last, half done entry back and goes on from the savepoint, where it
-//! would else replay all entries since the last commit.
+//! Stores to a mapped file outlive the process, so the pool's bytes survive a kill. Only the
+//! writer's in-memory state is lost: the current root, and the blocks allocated and freed since the
+//! last checkpoint. That state is written to a file next to the pool at each *savepoint* (the end
+//! of a log entry), and bytes overwritten between savepoints go to an undo log first. The next
+//! process rolls back the partial entry and resumes from the savepoint, instead of replaying all
+//! entries since the last checkpoint.
 //!
-//! It does so in memory alone (tmpfs), on the same boot of the machine, with the very files, and if nobody has
-//! opened the pool in between. In any other case, and whenever something was not kept whole, it replays: the
-//! committed root and the log stay what they are without this. What lies on a disk may be put back to an earlier
-//! state while the machine runs, and no file could tell.
+//! This requires tmpfs, the same boot, the same files, and that the pool was not opened in between.
+//! Otherwise, or if any state is incomplete, the process replays the log: the checkpointed root and
+//! the log do not depend on this module. Disks are excluded because they can be reverted
+//! undetectably while the machine runs.
 //!
-//! In memory a copy of any of the files may have been put in its place too, and may have been made while the
-//! process was writing. Each tells in its own way:
-//! - The resume file: the system notes when it was last changed by a call, or by the first store into a page.
-//!   The process makes both only where it gives the file more space, and writes the time down.
-//! - The pool: each savepoint puts its sequence there. One that has the last was read from there on, when
-//!   nothing changed but what the undo log takes back.
-//! - The log: it must reach to the savepoint's entry, in its term or a later one.
+//! Even on tmpfs, a file may have been replaced by a copy, possibly taken during writes. This is
+//! detected per file:
+//! - Resume file: its ctime changes on a system call or on the first store to a page. The process
+//!   does either only when it allocates space, and then records the ctime.
+//! - Pool: each savepoint writes its sequence number there. A copy with the last number was read
+//!   after that point, when the only changes were those that the undo log reverts.
+//! - Log: it must reach the savepoint's entry, in the same term or a later one.
 
 use crate::alloc::record::{self, Record};
 use crate::alloc::{Leaked, event, slab_of};
@@ -39,10 +39,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
 
-/// Space is given to the file in steps of this.
+/// File space is allocated in steps of this size.
 const BACKED_BYTES: u64 = 256 << 10;
 
-/// The file beside the pool at `path`.
+/// Returns the path of the resume file for the pool at `path`.
 pub fn resume_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".resume");
@@ -62,12 +62,12 @@ impl Area {
         Ok(Area { map, file })
     }
 
-    /// The word at `at`. It must have been given its space.
+    /// The word at `at`, whose file space must be allocated.
     #[inline]
     fn word(&self, at: u64) -> &AtomicU64 {
         assert!(at + 8 <= layout::FILE_BYTES && at.is_multiple_of(8), "a word beyond the file");
-        // SAFETY: inside the mapping and aligned (asserted); it is read and written as an atomic alone while
-        // anybody else may look, and lives as long as `self`.
+        // SAFETY: inside the mapping and aligned (asserted); all concurrent access is atomic, and
+        // the mapping lives as long as `self`.
         unsafe { AtomicU64::from_ptr(self.map.base().add(at as usize).cast()) }
     }
 
@@ -76,7 +76,7 @@ impl Area {
         self.word(at).load(Ordering::Relaxed)
     }
 
-    /// What was stored before is there before this.
+    /// Stores a word, ordered after all earlier stores.
     #[inline]
     fn set(&self, at: u64, word: u64) {
         #[cfg(debug_assertions)]
@@ -86,29 +86,30 @@ impl Area {
         compiler_fence(Ordering::SeqCst);
     }
 
-    /// Writes bytes or words that nobody looks at before another word says that they are there.
+    /// Writes items that are not read until another word publishes them.
     #[inline]
     fn write<T: Copy>(&self, at: u64, items: &[T]) {
         #[cfg(debug_assertions)]
         crate::moments::pass();
         let len = size_of_val(items);
         assert!(at + len as u64 <= layout::FILE_BYTES, "bytes beyond the file");
-        // SAFETY: inside the mapping (asserted), which is no part of the pool that the items may lie in.
+        // SAFETY: inside the mapping (asserted), which is disjoint from the pool that may hold the
+        // items.
         unsafe {
             let to = self.map.base().add(at as usize);
             std::ptr::copy_nonoverlapping(items.as_ptr().cast(), to, len);
         }
     }
 
-    /// Gives a part of the file its space, and touches its pages: the first store into one counts as a change
-    /// of the file.
+    /// Allocates a range of the file and touches its pages, because the first store to a page
+    /// changes the ctime.
     fn give_space(&self, at: u64, len: u64) -> io::Result<()> {
         allocate(&self.file, at, len)?;
         (at..at + len).step_by(PAGE as usize).for_each(|page| self.write(page, &[0u64]));
         Ok(())
     }
 
-    /// Writes down when the file was last changed.
+    /// Records the file's ctime.
     fn note_changed(&self) -> io::Result<()> {
         self.set(header::CHANGED, changed(&self.file)?);
         Ok(())
@@ -116,30 +117,31 @@ impl Area {
 
     fn bytes(&self, at: u64, len: usize) -> &[u8] {
         assert!(at + len as u64 <= layout::FILE_BYTES, "bytes beyond the file");
-        // SAFETY: inside the mapping (asserted); to be called before anybody writes there.
+        // SAFETY: inside the mapping (asserted); only called before any writes to the range.
         unsafe { std::slice::from_raw_parts(self.map.base().add(at as usize), len) }
     }
 
     fn words(&self, at: u64, count: u64) -> &[u64] {
         assert!(at + 8 * count <= layout::FILE_BYTES && at.is_multiple_of(8), "no such words");
-        // SAFETY: inside the mapping and aligned (asserted); to be called before anybody writes there.
+        // SAFETY: inside the mapping and aligned (asserted); only called before any writes to the
+        // range.
         unsafe {
             std::slice::from_raw_parts(self.map.base().add(at as usize).cast(), count as usize)
         }
     }
 }
 
-/// The savepoint that counts, for whoever makes going back to it impossible.
+/// Shared handle for invalidating the current savepoint.
 pub(crate) struct Savepoints(Area);
 
 impl Savepoints {
-    /// Nobody can go back to the last one any more.
+    /// Invalidates the last savepoint.
     pub(crate) fn lose(&self) {
         self.0.set(header::LOST, self.0.get(header::SEQUENCE));
     }
 }
 
-/// What this process leaves to the next.
+/// Writer of the resume file.
 pub(crate) struct Resume {
     file: Arc<Savepoints>,
     sequence: u64,
@@ -148,17 +150,17 @@ pub(crate) struct Resume {
     events: [Written; 2],
     /// The area that events go to.
     area: usize,
-    /// The generation whose events stand last there, and how many of them do.
+    /// The last generation in that area, and the number of its events written.
     generation: (u64, usize),
-    /// Events up to this epoch are not all there.
+    /// Events up to this epoch are incomplete.
     lost_upto: u64,
-    /// The last time it wanted more space there was none.
+    /// The last attempt to allocate file space failed.
     is_short: bool,
-    /// What either state says of the group's members.
+    /// The Raft membership stored in each of the two state slots.
     memberships: [Vec<u8>; 2],
 }
 
-/// How much of an area of events is written.
+/// Fill level of an event area.
 #[derive(Clone, Copy, Default)]
 struct Written {
     words: u64,
@@ -168,14 +170,14 @@ struct Written {
 }
 
 impl Resume {
-    /// A new file beside the pool, with nothing in it yet.
+    /// Creates an empty resume file.
     fn create(path: &Path) -> io::Result<Resume> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         file.set_len(layout::FILE_BYTES)?;
         let area = Area::new(file)?;
         area.give_space(0, layout::UNDO_AT)?;
-        // No other process that had the pool has left the same.
+        // Unique among all processes that have used this pool.
         let sequence = changed(&area.file)?;
         Ok(Resume {
             file: Arc::new(Savepoints(area)),
@@ -195,7 +197,7 @@ impl Resume {
         &self.file.0
     }
 
-    /// Notes what lies at `at`, before it is written over.
+    /// Saves the bytes at `at` to the undo log before they are overwritten.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when that is outside of the pool.
@@ -215,7 +217,7 @@ impl Resume {
         Ok(())
     }
 
-    /// Room for more of the undo log; false when there is none, and then nobody can go back.
+    /// Grows the undo log. On failure, invalidates the savepoint and returns false.
     #[cold]
     fn back_undo(&mut self, needs: u64) -> bool {
         let is_lost = self.file().get(header::LOST) == self.sequence;
@@ -229,8 +231,8 @@ impl Resume {
         false
     }
 
-    /// Gives the file space at `at`, from `backed` bytes up to `len` and `most` at most; false when there is
-    /// none.
+    /// Grows the allocation at `at` from `backed` to `len` bytes. Returns false if that fails or
+    /// exceeds `most`.
     fn back(&mut self, at: u64, backed: u64, len: u64, most: u64) -> bool {
         if len > most {
             return false;
@@ -240,14 +242,14 @@ impl Resume {
         !self.is_short
     }
 
-    /// The events up to generation `epoch` are no longer true, so the next process goes by the log until a commit
-    /// has that generation.
+    /// Invalidates the events up to generation `epoch`. Until that generation is checkpointed, a
+    /// restart replays the log.
     pub(crate) fn lose_upto(&mut self, epoch: u64) {
         self.file.lose();
         (self.lost_upto, self.generation) = (epoch, (0, 0));
     }
 
-    /// Writes down what became of blocks in generation `epoch`, as far as it is not there yet.
+    /// Appends the allocation events of generation `epoch` that are not yet written.
     fn note(&mut self, epoch: u64, events: &[u64]) {
         if self.generation.0 != epoch {
             if events.is_empty() {
@@ -282,7 +284,7 @@ impl Resume {
         self.events[area].epoch = epoch;
     }
 
-    /// Writes the next state, and makes it the one that counts.
+    /// Writes the next state and makes it current.
     fn set_savepoint(&mut self, mem: &Mem, mut words: [u64; state::WORDS], membership: &[u8]) {
         words[state::AREA] = self.area as u64;
         for (area, word) in state::EVENTS.into_iter().enumerate() {
@@ -303,13 +305,13 @@ impl Resume {
             return self.file.lose();
         }
         self.file().set(header::SEQUENCE, sequence);
-        // Until here the undo log leads back to the savepoint before, and from here on nowhere.
+        // The undo log belongs to the previous savepoint, and is now obsolete.
         self.file().set(header::UNDO_BYTES, 0);
         self.file().set(header::UNDO_SEQUENCE, sequence);
         (self.sequence, self.undo_bytes) = (sequence, 0);
     }
 
-    /// Begins another area once what the one before it holds is committed.
+    /// Switches to the other event area if its events are checkpointed.
     fn turn(&mut self, committed_epoch: u64) -> bool {
         let next = 1 - self.area;
         if self.events[next].epoch > committed_epoch {
@@ -317,45 +319,46 @@ impl Resume {
         }
         self.area = next;
         self.events[next].words = 0;
-        // What comes next begins with its generation.
+        // The next write starts with a generation marker.
         self.generation = (0, 0);
         true
     }
 }
 
-/// Slabs as a process has left them, by number; None of those that are as they were committed.
+/// Slab records as the previous process left them, by number; `None` if unchanged since the
+/// checkpoint.
 pub(crate) type Slabs = Vec<Option<Record>>;
 
-/// So many extents may have come and gone between two savepoints.
+/// Maximum number of extents added and truncated again between two savepoints.
 const EXTENTS_CUT: u64 = 64;
 
-/// What a process has left, read.
+/// The parsed contents of a resume file.
 struct Left {
     words: [u64; state::WORDS],
     membership: Vec<u8>,
-    /// What was written since, last first: where, and what was there.
+    /// Undo records since the savepoint, newest first: offset and old bytes.
     undo: Vec<(Offset, Vec<u8>)>,
-    /// What became of blocks since the last commit, by generation.
+    /// Allocation events since the last checkpoint, by generation.
     generations: Vec<(u64, Vec<u64>)>,
 }
 
-/// When a file was last changed, in ns.
+/// Returns a file's ctime, in ns.
 fn changed(file: &File) -> io::Result<u64> {
     let about = file.metadata()?;
     Ok((about.ctime() as u64).wrapping_mul(1_000_000_000).wrapping_add(about.ctime_nsec() as u64))
 }
 
-/// Which files a pool and its resume file are.
+/// Returns the pool's device and inode, and the resume file's inode.
 fn files(pool: &Path, own: &File) -> io::Result<[u64; 3]> {
     let (pool, own) = (std::fs::metadata(pool)?, own.metadata()?);
     Ok([pool.dev(), pool.ino(), own.ino()])
 }
 
-/// Has copies of a pool and of its resume file pass for what a process has left: for tests of what one leaves
-/// that is killed between two stores.
+/// Makes copies of a pool and its resume file pass as the originals, to test a kill between two
+/// stores.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 #[cfg(debug_assertions)]
 #[doc(hidden)]
 pub fn pass_off(pool: &Path) -> io::Result<()> {
@@ -368,21 +371,21 @@ pub fn pass_off(pool: &Path) -> io::Result<()> {
 }
 
 impl Store {
-    /// Has the next process go on where this one ends, should that be on the same boot of the machine. Says whether
-    /// it can: the pool must lie in memory. To be called behind an entry.
+    /// Enables resuming after a restart on the same boot. Returns whether that is possible: the
+    /// pool must be on tmpfs. Call between entries.
     pub fn keep_resumable(&mut self, boot_id: [u8; 16]) -> bool {
         self.leave_nothing();
         let Some(pool) = self.heap.mem.media().path().map(Path::to_path_buf) else { return false };
         if boot_id == [0; 16] || !self.is_in_memory() {
             return false;
         }
-        // It takes the place of what the process before has left once it is whole.
+        // The new file replaces the previous process's once it is complete.
         let (path, new) = (resume_path(&pool), resume_path(&pool).with_extension("resume-new"));
         let begun =
             Resume::create(&new).and_then(|resume| self.begin_resumable(resume, &pool, boot_id));
         let begun = begun.and_then(|()| {
             std::fs::rename(&new, &path)?;
-            // Its name has changed.
+            // Renaming changed the ctime.
             self.heap.resume.as_ref().map_or(Ok(()), |resume| resume.file().note_changed())
         });
         if begun.is_err() {
@@ -427,25 +430,25 @@ impl Store {
         self.heap.mem.medium() == Medium::Tmpfs
     }
 
-    /// Whether the next process could go on where this one ends.
+    /// Whether the next process could resume from this one's state.
     pub fn is_resumable(&self) -> bool {
         self.heap.resume.as_ref().is_some_and(|resume| !resume.is_short)
     }
 
-    /// Says that an entry has begun: until its end there is no savepoint.
+    /// Marks the start of an entry. No savepoint is taken until it ends.
     #[inline]
     pub fn begin_entry(&mut self) {
         self.is_amid_entry = !self.is_on_trial();
     }
 
-    /// Says that it has ended.
+    /// Marks the end of an entry and takes a savepoint.
     #[inline]
     pub fn end_entry(&mut self) {
         self.is_amid_entry = false;
         self.savepoint();
     }
 
-    /// All that was written so far belongs together: whoever comes next goes on from here.
+    /// Takes a savepoint, unless an entry or a speculative execution is in progress.
     #[inline]
     fn savepoint(&mut self) {
         if self.heap.resume.is_some() && !self.is_amid_entry && !self.is_on_trial() {
@@ -455,7 +458,7 @@ impl Store {
 
     fn set_savepoint(&mut self) {
         if !self.heap.kept.is_empty() {
-            // What finds no room is tried again.
+            // Retried later if the pool is full.
             let _ = self.enter_kept();
         }
         self.note_events();
@@ -467,18 +470,18 @@ impl Store {
         };
         let Some(resume) = &mut self.heap.resume else { return };
         if self.features & !layout::FEATURES != 0 {
-            // Before an older build could go on from here.
+            // Set first, so that an older build cannot resume from this savepoint.
             resume.file().set(header::VERSION, version);
         }
         resume.set_savepoint(&self.heap.mem, words, &self.membership);
         if !self.heap.kept.is_empty() {
-            // Nobody else would know of these.
+            // The next process would not know about these retained blocks.
             resume.file.lose();
         }
         self.heap.alloc.release_freed();
     }
 
-    /// Writes down what became of blocks since the last time.
+    /// Writes the new allocation events to the resume file.
     pub(crate) fn note_events(&mut self) {
         if let Some(resume) = &mut self.heap.resume
             && !self.heap.alloc.is_on_branch
@@ -487,20 +490,19 @@ impl Store {
         }
     }
 
-    /// An epoch has ended. What is written from now on goes into the other area of events, if what that holds is
-    /// committed.
+    /// At the end of an epoch, switches to the other event area if its events are checkpointed.
     pub(crate) fn turn_events(&mut self) {
         self.savepoint();
         let (words, committed) = (self.resume_words(), self.committed_epoch().0);
         if let Some(resume) = &mut self.heap.resume
             && resume.turn(committed)
         {
-            // Before anything is written over.
+            // Publish the switch before the area is overwritten.
             resume.set_savepoint(&self.heap.mem, words, &self.membership);
         }
     }
 
-    /// The last epoch that this run may use is another one.
+    /// Updates the ceiling: the last epoch that this process may use.
     pub(crate) fn follow_ceiling(&mut self, ceiling: u64) {
         self.ceiling = ceiling;
         if let Some(resume) = &self.heap.resume
@@ -535,12 +537,12 @@ impl Store {
         words
     }
 
-    /// Goes on where the process before has ended, if it has left that whole, on boot `boot_id` of the machine,
-    /// and the log reaches to the entry `last`. To be called before anything is changed. False: as the last commit
-    /// left it.
+    /// Resumes from the previous process's state if it is complete, from boot `boot_id`, and
+    /// covered by the log, which ends at `last`. Call before any write. Returns false if the store
+    /// stays at the last checkpoint.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the pool's own bytes say otherwise.
+    /// [`crate::StoreError::Corrupt`] if the pool contradicts the resume file.
     pub fn resume(&mut self, boot_id: [u8; 16], last: (Term, LogIndex)) -> Result<bool> {
         let Some(pool) = self.heap.mem.media().path().map(Path::to_path_buf) else {
             return Ok(false);
@@ -549,13 +551,13 @@ impl Store {
         let Some(left) = left.flatten() else { return Ok(false) };
         let (term, index) = (left.words[state::TERM], left.words[state::INDEX]);
         if term > last.0.0 || index > last.1.0 || index < self.applied().1.0 {
-            // A member may have applied what its own log was still about to take.
+            // A cluster member may have applied an entry before writing it to its own log.
             return Ok(false);
         }
         let slabs = self.slabs_after(&left).ok().flatten();
         let root = check_root(&self.heap.mem, left.words[state::ROOT]);
         let (Some((slabs, dead_bytes)), Ok(())) = (slabs, root) else { return Ok(false) };
-        // Should what was left bring this process down too, the next one goes by the log.
+        // If the saved state crashes this process too, the next one replays the log.
         if std::fs::remove_file(resume_path(&pool)).is_err() {
             return Ok(false);
         }
@@ -566,7 +568,7 @@ impl Store {
         Ok(true)
     }
 
-    /// What the process before has left, if that is whole and of this very pool.
+    /// Reads the resume file, if it is complete and belongs to this pool.
     fn read_left(&self, pool: &Path, boot_id: [u8; 16]) -> Option<Left> {
         let file = OpenOptions::new().read(true).write(true).open(resume_path(pool)).ok()?;
         if file.metadata().ok()?.len() != layout::FILE_BYTES {
@@ -584,9 +586,10 @@ impl Store {
             && boot_id != [0; 16]
             && header::FILES.map(|at| file.get(at)) == own
             && file.get(header::CHANGED) == changed
-            // A process may end when the next sequence is in the pool and does not count yet.
+            // The process may have died after writing the next sequence to the pool but before
+            // publishing it.
             && mark.wrapping_sub(sequence) <= 1
-            // Whoever opened the pool since has raised it.
+            // Any later open would have raised the ceiling.
             && file.get(header::CEILING) == self.committed_ceiling()
             && file.get(header::LOST) != sequence;
         if !fits {
@@ -611,10 +614,10 @@ impl Store {
         Some(Left { words, membership, undo: undo(&file, sequence)?, generations })
     }
 
-    /// The slabs that have changed since the last commit, as they were left, and the bytes of what has died in
-    /// them; None when what was left does not fit what was committed.
+    /// Replays the saved events. Returns the slabs changed since the last checkpoint and their dead
+    /// bytes, or `None` if the events contradict the checkpoint.
     fn slabs_after(&self, left: &Left) -> Result<Option<(Slabs, u64)>> {
-        // Some may have been behind what was the end of the pool at last.
+        // Events may refer to extents past the pool's final end.
         let extents = left.words[state::EXTENTS].max(self.heap.alloc.extents()) + EXTENTS_CUT;
         let mut slabs: Slabs = vec![None; (extents * SLABS_PER_EXTENT) as usize];
         let mut dead_bytes = 0;
@@ -660,8 +663,8 @@ impl Store {
     }
 }
 
-/// Brings the record of a slab past the event `what`, which is about the block `within` it. Returns the bytes that
-/// have died; None when there cannot have been such an event.
+/// Applies the event `what`, for the block at offset `within`, to a slab record. Returns the bytes
+/// that died, or `None` if the event is invalid.
 fn change(slab: &mut Record, what: u64, within: u64) -> Option<u64> {
     if what & event::TAG == event::FORMAT {
         slab.class = (what >> 48) as u8;
@@ -680,18 +683,18 @@ fn change(slab: &mut Record, what: u64, within: u64) -> Option<u64> {
     match what & event::TAG {
         event::ALLOC => *word |= bit,
         event::FREE => *word &= !bit,
-        // Its place is free once that is committed.
+        // The block is reusable only after its death is checkpointed.
         event::DEAD => return Some(CLASS_BYTES[slab.class as usize].into()),
         _ => return None,
     }
     Some(0)
 }
 
-/// What was written over since the savepoint `sequence`, last first.
+/// Reads the undo records since savepoint `sequence`, newest first.
 fn undo(file: &Area, sequence: u64) -> Option<Vec<(Offset, Vec<u8>)>> {
     let mut undo = Vec::new();
     if file.get(header::UNDO_SEQUENCE) != sequence {
-        // That savepoint was set a moment before the end.
+        // The process died right after publishing that savepoint.
         return Some(undo);
     }
     let (mut at, end) = (layout::UNDO_AT, layout::UNDO_AT + file.get(header::UNDO_BYTES));
@@ -708,7 +711,7 @@ fn undo(file: &Area, sequence: u64) -> Option<Vec<(Offset, Vec<u8>)>> {
     Some(undo)
 }
 
-/// What became of blocks in generations after `committed`.
+/// Reads the allocation events of the generations after `committed`.
 fn generations(
     file: &Area,
     words: &[u64; state::WORDS],
@@ -739,7 +742,8 @@ fn generations(
     all.is_sorted_by_key(|(epoch, _)| *epoch).then_some(all)
 }
 
-/// An event as if its block had no checksum: one by the writer may be of what was taken back since.
+/// Marks an allocated block as needing a checksum: the writer's may cover changes that were since
+/// undone.
 fn unsealed(what: u64) -> u64 {
     match what & event::TAG {
         event::ALLOC_SEALED => event::ALLOC | what & OFFSET_MASK,

@@ -1,8 +1,8 @@
-//! Going back to the end of the last epoch, after an operation was broken off in its middle.
+//! Rewinds to the end of the last epoch after an operation was aborted midway.
 //!
-//! Sealed blocks never change, and a block that has died keeps its place until a commit has its death. So the
-//! state of the last seal is whole, whatever was done since. The committer is not involved: it may go on with
-//! that very epoch.
+//! Sealed blocks are immutable, and a dead block is not reused until its death is checkpointed, so
+//! the last sealed state is always intact. The checkpointer is not involved, and may still be
+//! writing that epoch.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::heap::Offset;
 use crate::layout::pool::{OFFSET_MASK, SLABS_PER_EXTENT};
 use crate::pool::{Store, Superblock};
 
-/// The writer's state at the end of an epoch, beside the blocks.
+/// The writer's in-memory state at the end of an epoch.
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     root: u64,
@@ -24,12 +24,12 @@ pub(crate) struct Checkpoint {
     limit_bytes: u64,
     features: u32,
     live_bytes: u64,
-    /// Blocks that a snapshot sees, and whose note had found no room yet.
+    /// Blocks retained for a snapshot but not yet recorded, for lack of space.
     kept: Vec<Offset>,
 }
 
 impl Checkpoint {
-    /// That of a commit.
+    /// The state of a checkpoint.
     pub(crate) fn of(committed: &Superblock) -> Checkpoint {
         let Superblock { root, applied, clock_ms, limit_bytes, features, live_bytes, .. } =
             *committed;
@@ -39,7 +39,7 @@ impl Checkpoint {
 }
 
 impl Store {
-    /// The state of this moment, at which an epoch ends.
+    /// Captures the current state, at the end of an epoch.
     pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint {
             root: self.root,
@@ -58,8 +58,8 @@ impl Store {
         self.last_seal.applied
     }
 
-    /// Forgets where an operation was that has been broken off. Its writes stay, until a trial is taken back or
-    /// the pool is rewound.
+    /// Clears the transient state of an aborted operation. Its writes remain until the speculation
+    /// is undone or the pool is rewound.
     pub fn break_off(&mut self) {
         self.entered = None;
         self.heap.shared_upto = 0;
@@ -67,11 +67,12 @@ impl Store {
         self.set_agreed(false);
     }
 
-    /// Takes back all that was written since the last epoch ended, but for the membership. Pinned roots stay
-    /// readable. The work grows with what was written, and not with the data.
+    /// Undoes all writes since the last epoch ended, except the membership. Pinned roots stay
+    /// readable. The cost is proportional to the writes, not to the data size.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the writer's own lists are wrong: the pool must be opened anew.
+    /// [`crate::StoreError::Corrupt`] if the writer's own lists are inconsistent; the pool must be
+    /// reopened.
     pub fn rewind(&mut self) -> Result<()> {
         if let Some(resume) = &mut self.heap.resume {
             resume.lose_upto(self.heap.epoch);
@@ -92,18 +93,18 @@ impl Store {
         self.find_newest_snapshot()
     }
 
-    /// No reader holds the current generation, so its places are free at once.
+    /// No reader pins the current generation, so its blocks are freed immediately.
     fn undo_generation(&mut self) -> Result<()> {
         let alloc = &mut self.heap.alloc;
         alloc.release_freed();
         let (mut events, slabs) = (alloc.take_events(), alloc.extents() * SLABS_PER_EXTENT);
-        // Evacuation may have cut off an extent that had become empty again.
+        // Compaction may have truncated an extent that became empty again.
         events.retain(|what| slab_of(what & OFFSET_MASK).is_some_and(|(slab, _)| slab < slabs));
         alloc.undo(&events)
     }
 
-    /// Readers may hold the generations that have ended since the last epoch. So their blocks die as any others
-    /// do, and the older blocks that died in them live again.
+    /// Readers may pin the generations that ended since the last epoch, so their blocks are retired
+    /// normally. Older blocks that died in them are revived.
     fn bury_sealed_generations(&mut self) -> Result<()> {
         let (mut born, mut revived) = (BTreeSet::new(), Vec::new());
         for (_, events) in &mut self.sealed {

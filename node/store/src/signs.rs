@@ -1,8 +1,8 @@
-//! The inner loop of an approximate search: the products of a query with 32 vectors of one bit a dimension.
+//! SIMD kernel for approximate search: dot products of a query with 32 binary-quantized vectors.
 //!
-//! Four bits choose one of 16 sums that were computed from the query before, and one shuffle looks up those of all
-//! vectors (André et al., "Cache locality is not enough", 2015). The sums are whole numbers modulo 2^16, so every
-//! processor gets the same bits.
+//! Four bits index a table of 16 sums precomputed from the query, and one shuffle does the lookup
+//! for all vectors (André et al., "Cache locality is not enough", 2015). Sums are integers modulo
+//! 2^16, so results are identical on every CPU.
 
 /// Vectors that are summed together.
 pub const LANES: usize = 32;
@@ -20,7 +20,7 @@ pub type Terms = [u8; 32];
 pub fn sums(rows: &[Row], terms: &[Terms]) -> [u16; LANES] {
     assert!(rows.len() == terms.len() && rows.len().is_multiple_of(2));
     let best = kernels().into_iter().flatten().next().unwrap_or(portable);
-    // SAFETY: a kernel asks only for its instructions, and `kernels` has found them.
+    // SAFETY: a kernel requires only its CPU features, which `kernels` detected.
     unsafe { best(rows, terms) }
 }
 
@@ -158,7 +158,7 @@ mod tests {
             assert_eq!(sums(&rows, &largest), [(254 * len) as u16; LANES]);
             for terms in [mixed, largest] {
                 for kernel in kernels().into_iter().flatten() {
-                    // SAFETY: `kernels` has found the kernel's instructions.
+                    // SAFETY: `kernels` detected the kernel's CPU features.
                     assert_eq!(unsafe { kernel(&rows, &terms) }, portable(&rows, &terms), "{len}");
                 }
             }

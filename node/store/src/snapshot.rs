@@ -1,15 +1,17 @@
-//! Snapshots: data roots kept by name, and what must outlive its death because one sees it.
+//! Named snapshots, and retention of the dead blocks that they reference.
 //!
-//! Copy-on-write leaves the blocks of a sealed epoch as they are, so taking a snapshot is noting
-//! the root. A block that dies afterwards and was born before is *kept*: it stays allocated and is
-//! entered under the newest snapshot, the last to see it (dead lists, as in ZFS). Dropping a
-//! snapshot leaves its list as *garbage* to be sorted a page at a time: what an older snapshot sees
-//! is entered under that one, the rest is free. Rolling back makes an old root live again: what its
-//! list keeps is alive as it is, and the root it replaces is taken apart in the background, where
-//! a subtree born before the snapshot needs no look, for a parent is never older than its children.
+//! Sealed blocks are immutable, so taking a snapshot only records the root. A block born before a
+//! snapshot that dies after it is *retained*: it stays allocated and goes on the dead list of the
+//! newest snapshot, as in ZFS. Dropping a snapshot turns its list into *garbage*, which is
+//! collected a page at a time: blocks visible to an older snapshot move to that one's list, and the
+//! rest are freed.
 //!
-//! All of it lies in blocks of its own that no snapshot sees, behind a catalogue that commits
-//! together with the data root.
+//! A rollback makes an old root live again, along with the blocks on its list. The replaced root is
+//! freed in the background, skipping subtrees born before the snapshot, since a parent is never
+//! older than its children.
+//!
+//! This metadata lives in blocks that no snapshot references, under a catalog that is checkpointed
+//! with the data root.
 
 use crate::alloc::room::SLABS_FOR_SNAPSHOTS;
 use crate::error::{Result, StoreError};
@@ -25,7 +27,7 @@ use crate::persist::Mem;
 use crate::pool::{Pin, Store};
 use cairn_protocol::ids::Epoch;
 
-/// A snapshot, as a list of them shows it.
+/// Information about a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// Its name.
@@ -36,47 +38,47 @@ pub struct Snapshot {
     pub index: u64,
     /// Bytes of blocks that were live when it was taken.
     pub live_bytes: u64,
-    /// Blocks kept for it and for older ones alone.
+    /// Blocks retained only for this snapshot and older ones.
     pub kept_blocks: u64,
 }
 
-/// What came of a change to the snapshots.
+/// Outcome of a snapshot operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotOutcome {
-    /// It was made.
+    /// The operation succeeded.
     Done,
     /// There is no snapshot of that name.
     NoSuch,
-    /// There is one of that name already.
+    /// A snapshot of that name already exists.
     Exists,
-    /// So many later ones stand in the way of a rollback.
+    /// This many later snapshots block the rollback.
     Later(u64),
 }
 
-/// A block of a snapshot, where it hangs in the chain, and what it says.
+/// A snapshot's block in the chain, with its main fields.
 #[derive(Clone, Copy)]
 struct Link {
     at: Offset,
     epoch: u64,
     root: u64,
-    /// Dropped, and still needed while garbage is sorted.
+    /// Dropped, but still needed until garbage is collected.
     dropped: bool,
 }
 
-/// The next older snapshot than a dropped one: it gets what that kept and it sees too.
+/// The snapshot just older than a dropped one. It inherits the retained blocks that it can see.
 struct NextOlder {
     position: usize,
     epoch: u64,
-    /// Its block, once that may be changed.
+    /// Its block, once owned.
     owned: Option<Offset>,
 }
 
-/// Blocks of garbage that are sorted in the time in which one node of a tree is taken apart.
+/// Garbage blocks collected per step; about the cost of freeing one tree node.
 const SORTED_AT_ONCE: usize = 32;
-/// How many of them ahead a block is fetched: they lie all over the pool.
+/// Prefetch distance for garbage blocks, which are scattered across the pool.
 const SORTED_AHEAD: usize = 8;
 
-/// What hangs below the catalogue, for who must not go through all of it.
+/// Cached summary of the catalog, to avoid walking it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Chains {
     /// Snapshots, dropped ones included.
@@ -85,7 +87,8 @@ pub(crate) struct Chains {
     dropped: u64,
     /// Blocks of garbage.
     pub(crate) garbage: u64,
-    /// Some of the garbage is what a rollback left. That leads to blocks that snapshots and later garbage keep.
+    /// Some garbage comes from a rollback. It references blocks retained by snapshots and later
+    /// garbage.
     is_of_rollback: bool,
 }
 
@@ -108,7 +111,7 @@ fn name_of(mem: &Mem, at: Offset) -> Result<&[u8]> {
     mem.bytes(at + LEN as u64, len)
 }
 
-/// The snapshots of a catalogue, the newest first, dropped ones included.
+/// Returns a catalog's snapshots, newest first, including dropped ones.
 fn links(mem: &Mem, catalogue: Offset) -> Result<Vec<Link>> {
     let mut links: Vec<Link> = Vec::new();
     if catalogue == 0 {
@@ -119,7 +122,7 @@ fn links(mem: &Mem, catalogue: Offset) -> Result<Vec<Link>> {
     let mut at = words(mem, catalogue, NEWEST)?;
     while at != 0 {
         let found = link(mem, at)?;
-        // Epochs fall along the chain, so that a damaged one ends.
+        // Epochs must decrease, so that a corrupt chain cannot loop.
         if links.last().is_some_and(|newer| newer.epoch <= found.epoch) {
             return Err(StoreError::corrupt("snapshots out of order", at));
         }
@@ -130,10 +133,10 @@ fn links(mem: &Mem, catalogue: Offset) -> Result<Vec<Link>> {
 }
 
 impl View<'_> {
-    /// All snapshots, the newest first. One that was pinned by itself sees none.
+    /// Returns all snapshots, newest first. A view of a pinned snapshot has none.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the catalogue is not what it should be.
+    /// [`StoreError::Corrupt`] when the catalog is corrupt.
     pub fn snapshots(&self) -> Result<Vec<Snapshot>> {
         let mem = self.mem;
         links(mem, self.catalogue)?
@@ -151,11 +154,11 @@ impl View<'_> {
             .collect()
     }
 
-    /// Bytes of blocks that are kept for snapshots alone, or still wait to be sorted since one was
-    /// dropped; as of the last generation that ended.
+    /// Bytes retained only for snapshots or awaiting garbage collection, as of the last completed
+    /// generation.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the catalogue is not what it should be.
+    /// [`StoreError::Corrupt`] when the catalog is corrupt.
     pub fn snapshots_kept_bytes(&self) -> Result<u64> {
         if self.catalogue == 0 { Ok(0) } else { words(self.mem, self.catalogue, KEPT_BYTES) }
     }
@@ -170,10 +173,10 @@ impl Store {
         self.view().snapshots()
     }
 
-    /// Takes a snapshot of what is there, by a name of up to 255 bytes. O(1).
+    /// Takes a snapshot in O(1). The name may have up to 255 bytes.
     ///
     /// # Errors
-    /// [`StoreError::TooLong`] for the name; [`StoreError::Full`], and then nothing has changed.
+    /// [`StoreError::TooLong`] for the name; [`StoreError::Full`] (nothing is changed).
     pub fn take_snapshot(&mut self, name: &[u8], taken_ms: u64) -> Result<SnapshotOutcome> {
         if name.len() > NAME_MAX {
             return Err(StoreError::TooLong {
@@ -186,7 +189,7 @@ impl Store {
             return Ok(SnapshotOutcome::Exists);
         }
         self.enter_kept()?;
-        // Seals what is there: its blocks are never changed in place again.
+        // Seal the current blocks, so that they are never modified in place again.
         self.end_generation();
         let epoch = self.heap.epoch - 1;
         let catalogue = self.own_catalogue()?;
@@ -217,31 +220,30 @@ impl Store {
         Epoch(self.heap.keep_upto)
     }
 
-    /// Holds a snapshot for reading, however long it takes; `None` when there is none of that
-    /// name.
+    /// Pins a snapshot for reading. Returns `None` if there is none of that name.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the catalogue is not what it should be.
+    /// [`StoreError::Corrupt`] when the catalog is corrupt.
     pub fn pin_snapshot(&self, name: &[u8]) -> Result<Option<Pin>> {
         let Some(position) = self.position(name)? else { return Ok(None) };
         Ok(Some(self.pin_root(self.links()?[position].root, 0)))
     }
 
-    /// Drops a snapshot. What only it saw is freed later, piece by piece.
+    /// Drops a snapshot. Blocks that only it referenced are freed incrementally later.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn drop_snapshot(&mut self, name: &[u8]) -> Result<SnapshotOutcome> {
         let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
         match self.enter_kept() {
-            // Where the newest stays in the chain they wait for room.
+            // The newest snapshot stays in the chain, so its unrecorded blocks can wait for space.
             Err(StoreError::Full) if position > 0 || self.chains.is_of_rollback => {}
             Err(StoreError::Full) => self.release_unentered()?,
             entered => entered?,
         }
         if self.chains.is_of_rollback {
-            // Trees that a rollback left may lead to blocks that this one keeps alive: it goes
-            // when they are gone.
+            // Trees abandoned by a rollback may reference blocks that this snapshot retains, so
+            // unlink it after they are freed.
             let cell = self.own_link(position)?;
             let at = self.heap.get(cell)?;
             let head = expect(&self.heap.mem, at, kind::SNAPSHOT, "a snapshot")?;
@@ -253,8 +255,8 @@ impl Store {
         Ok(SnapshotOutcome::Done)
     }
 
-    /// Decides about blocks that have died and are not entered yet, when the newest snapshot goes:
-    /// only what the next older one sees is still kept.
+    /// Frees the unrecorded retained blocks when the newest snapshot is dropped, except those
+    /// visible to the next older one.
     fn release_unentered(&mut self) -> Result<()> {
         let older = self.links()?.get(1).map_or(0, |older| older.epoch);
         for block in std::mem::take(&mut self.heap.kept) {
@@ -268,12 +270,12 @@ impl Store {
         Ok(())
     }
 
-    /// Makes what a snapshot saw the live data, in O(1) of it; the snapshot stays. History is a
-    /// line: later snapshots stand in the way unless they are to be dropped with what came after.
-    /// Raft's state, the clock and the limit stay as they are.
+    /// Rolls the live data back to a snapshot, in time independent of the data size. The snapshot
+    /// remains. History is linear, so later snapshots block the rollback unless `drop_later` is
+    /// set. The Raft state, clock and limit are unchanged.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn roll_back(&mut self, name: &[u8], drop_later: bool) -> Result<SnapshotOutcome> {
         let Some(position) = self.position(name)? else { return Ok(SnapshotOutcome::NoSuch) };
         let links = self.links()?;
@@ -293,8 +295,7 @@ impl Store {
         Ok(SnapshotOutcome::Done)
     }
 
-    /// Puts the root of the newest snapshot in the place of the live one, which is taken apart
-    /// later.
+    /// Replaces the live root with the newest snapshot's. The old root is freed later.
     fn abandon(&mut self, target: Link) -> Result<()> {
         let abandoned = std::mem::replace(&mut self.root, target.root);
         if abandoned == 0 || abandoned == target.root {
@@ -305,11 +306,11 @@ impl Store {
         self.drop_tree(pile, abandoned, dropped::ROOT)
     }
 
-    /// Sets what follows from the catalogue at an open.
+    /// Loads the state derived from the catalog, on open.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the catalogue or a snapshot is damaged. Then nothing that is
-    /// committed may ever be written over, for any snapshot may see it, and nothing committed.
+    /// [`StoreError::Corrupt`] if the catalog or a snapshot is corrupt. Then no checkpointed block
+    /// may be overwritten, since any snapshot may reference it, and no checkpoint may be written.
     pub(crate) fn find_newest_snapshot(&mut self) -> Result<()> {
         self.heap.keep_upto = self.committed_epoch().0;
         let links = self.links()?;
@@ -320,7 +321,7 @@ impl Store {
             ..Chains::default()
         };
         if self.count_garbage().is_err() {
-            // Whoever sorts it meets the damage.
+            // Garbage collection will report the corruption.
             self.chains.is_of_rollback = true;
         }
         self.hold_slabs();
@@ -389,7 +390,7 @@ impl Store {
         Ok(cell)
     }
 
-    /// Moves the catalogue and its snapshots, if any of them lies in a slab that is being emptied.
+    /// Moves the catalog and its snapshots, if any is in a slab being compacted.
     pub(crate) fn evacuate_snapshots(&mut self) -> Result<()> {
         let links = self.links()?;
         let is_leaving = |&at: &Offset| self.heap.alloc.is_leaving(at);
@@ -401,8 +402,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a snapshot out of the chain; what it kept becomes garbage, of which what was born up
-    /// to `alive_upto` is live again.
+    /// Removes a snapshot from the chain. Its retained blocks become garbage; those born up to
+    /// `alive_upto` are live again.
     fn unlink(&mut self, position: usize, alive_upto: u64) -> Result<()> {
         let cell = self.own_link(position)?;
         let at = self.heap.get(cell)?;
@@ -428,24 +429,24 @@ impl Store {
         Ok(())
     }
 
-    /// Whether there are snapshots, or what is left of them.
+    /// Whether any snapshots or snapshot garbage exist.
     pub(crate) fn keeps_anything(&self) -> bool {
         self.heap.keep_upto > 0 || self.has_garbage()
     }
 
-    /// While there are any, slabs are kept for dropping them.
+    /// Reserves slabs for dropping snapshots, while snapshots or their garbage exist.
     fn hold_slabs(&mut self) {
         self.heap.alloc.held_slabs = if self.keeps_anything() { SLABS_FOR_SNAPSHOTS } else { 0 };
     }
 
-    /// Lengths of the blocks that an entry may have to write to enter what has died, to drop
-    /// snapshots and to leave what they kept as garbage.
+    /// Lengths of the blocks that an entry may allocate to record retained blocks, drop snapshots
+    /// and queue their garbage.
     pub(crate) fn catalogue_lengths(&self) -> Vec<usize> {
         let mut lengths = Vec::new();
         if self.catalogue == 0 {
             return lengths;
         }
-        // Damage is told by whatever next goes that way.
+        // The next access reports any corruption.
         for link in self.links().unwrap_or_default() {
             let name = name_of(&self.heap.mem, link.at).map_or(0, <[u8]>::len);
             lengths.extend([LEN + name, GARBAGE_LEN]);
@@ -456,7 +457,7 @@ impl Store {
         lengths
     }
 
-    /// Leaves garbage to be sorted after what is there; returns its block.
+    /// Queues garbage for collection. Returns its block.
     fn leave_garbage(&mut self, pages: u64, epoch: u64, alive_upto: u64) -> Result<Offset> {
         let head = Cell::new(self.own_catalogue()?, GARBAGE);
         let at = self.heap.make(kind::GARBAGE, 0, 0, GARBAGE_LEN)?;
@@ -474,9 +475,9 @@ impl Store {
         Ok(at)
     }
 
-    /// A rollback to `epoch`: what garbage of later snapshots holds is live again if it was born
-    /// by then. Garbage that an earlier rollback marked stays as it was marked: what was revived
-    /// then has found its place since.
+    /// For a rollback to `epoch`, marks the garbage of later snapshots so that blocks born by then
+    /// are live again. Marks from an earlier rollback are kept: the blocks it revived are already
+    /// accounted for.
     fn revive_garbage(&mut self, epoch: u64) -> Result<()> {
         if self.catalogue == 0 {
             return Ok(());
@@ -494,7 +495,7 @@ impl Store {
         Ok(())
     }
 
-    /// What the newest snapshot keeps is what a rollback to it makes live.
+    /// Revives the blocks retained by the newest snapshot, for a rollback to it.
     fn release_kept_of_newest(&mut self) -> Result<()> {
         let cell = self.own_link(0)?;
         let at = self.heap.get(cell)?;
@@ -508,29 +509,29 @@ impl Store {
         Ok(())
     }
 
-    /// Enters what has died and is kept under the newest snapshot. What finds no room is tried
-    /// again; a crash before would leave its place unused, which `check` reports.
+    /// Records retained blocks on the newest snapshot's dead list. If the pool is full this is
+    /// retried later; a crash before then leaks the blocks, which `check` reports.
     ///
     /// # Errors
-    /// [`StoreError::Full`]: some are left.
+    /// [`StoreError::Full`]: some blocks remain unrecorded.
     pub(crate) fn enter_kept(&mut self) -> Result<()> {
         if self.heap.kept.is_empty() {
             return Ok(());
         }
         let newest = self.own_snapshot(0)?;
         while let Some(&block) = self.heap.kept.last() {
-            // Entering buries nothing that snapshots see, so the list only gets shorter.
+            // Recording frees no block visible to a snapshot, so the list only shrinks.
             self.enter(newest, block)?;
             self.heap.kept.pop();
         }
         Ok(())
     }
 
-    /// Brings what a commit is to make durable up to date. What finds no room waits for the next.
+    /// Updates the catalog before a checkpoint. Anything that does not fit waits for the next one.
     pub(crate) fn settle_catalogue(&mut self) -> Result<()> {
         self.enter_kept()?;
         if !self.keeps_anything() {
-            // What has leaked, or was never entered for a crash, was counted and is never taken off.
+            // Blocks that leaked, or went unrecorded in a crash, would otherwise stay counted.
             self.heap.alloc.set_kept_bytes(0);
         }
         let kept_bytes = self.heap.alloc.usage().kept_bytes;
@@ -546,7 +547,7 @@ impl Store {
         self.heap.get(cell)
     }
 
-    /// Enters a kept block under the snapshot in the block `at`, which is owned.
+    /// Adds a retained block to the dead list of the owned snapshot at `at`.
     fn enter(&mut self, at: Offset, block: Offset) -> Result<()> {
         let pages = Cell::new(at, PAGES);
         let (mut page, mut count) = self.own_counted_page_of_kept(pages)?.unwrap_or_default();
@@ -564,9 +565,9 @@ impl Store {
         self.heap.set(kept, kept_blocks)
     }
 
-    /// Owns the first page of a snapshot's list; `None` when there is none. A damaged one leaks with all
-    /// that is on it and behind it, for nobody can say what that is: were it an error, whatever dies
-    /// from then on would wait in memory for ever.
+    /// Owns the first page of a snapshot's dead list, if any. A corrupt page is leaked with its
+    /// blocks and all later pages. Returning an error instead would make retained blocks queue in
+    /// memory forever.
     fn own_counted_page_of_kept(&mut self, pages: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(pages)?;
         if at == 0 {
@@ -583,15 +584,15 @@ impl Store {
         }
     }
 
-    /// Whether garbage of snapshots waits to be sorted.
+    /// Whether snapshot garbage awaits collection.
     pub(crate) fn has_garbage(&self) -> bool {
         self.catalogue != 0
             && words(&self.heap.mem, self.catalogue, GARBAGE).is_ok_and(|newest| newest != 0)
     }
 
-    /// Sorts some blocks of garbage, or frees one node of an abandoned tree. What a rollback left goes the
-    /// oldest first: abandoned trees lead to blocks that later garbage frees. Else the order is all one, and
-    /// the newest is found at once.
+    /// Collects some garbage blocks, or frees one node of an abandoned tree. After a rollback the
+    /// oldest garbage goes first, because abandoned trees reference blocks that later garbage
+    /// frees. Otherwise the order is irrelevant, and the newest is cheapest to find.
     pub(crate) fn sort_garbage(&mut self) -> Result<()> {
         let mut cell = Cell::new(self.own_catalogue()?, GARBAGE);
         let at = loop {
@@ -622,12 +623,12 @@ impl Store {
         Ok(())
     }
 
-    /// Whether snapshots are still in the chain that were dropped while garbage needed them, and need not be.
+    /// Whether any dropped snapshots are still in the chain and can now be unlinked.
     pub(crate) fn has_unlinking(&self) -> bool {
         self.chains.dropped > 0 && !self.chains.is_of_rollback
     }
 
-    /// Takes a snapshot out of the chain that was dropped while garbage needed it.
+    /// Unlinks one snapshot that was dropped while garbage still needed it.
     pub(crate) fn unlink_dropped(&mut self) -> Result<()> {
         self.enter_kept()?;
         match self.links()?.iter().position(|link| link.dropped) {
@@ -636,13 +637,14 @@ impl Store {
         }
     }
 
-    /// Decides about some blocks on the pages that the dropped snapshot of `epoch` has left.
+    /// Collects some blocks from the dead list of the dropped snapshot of `epoch`.
     fn sort_pages(&mut self, pages: Cell, epoch: u64, alive_upto: u64) -> Result<()> {
         let older = self.links()?.into_iter().enumerate().find(|(_, link)| link.epoch < epoch);
         let mut older =
             older.map(|(position, link)| NextOlder { position, epoch: link.epoch, owned: None });
         for _ in 0..SORTED_AT_ONCE {
-            // Taken off only when it has found its place: that may want room. One that is damaged leaks.
+            // Pop the block only after handling it, which may run out of space. A corrupt block is
+            // leaked.
             let block = self.last_kept(pages)?;
             let sorted = self.sort(block, &mut older, alive_upto);
             self.or_leak(sorted, block)?;
@@ -654,7 +656,7 @@ impl Store {
         Ok(())
     }
 
-    /// The last block of the first of the pages that `pages` leads to, which is then ours to change.
+    /// Owns the first page of the list at `pages`, and returns its last block.
     fn last_kept(&mut self, pages: Cell) -> Result<Offset> {
         let page = self.heap.own_unseen_at(pages, PAGE_LEN)?;
         match page_count(&self.heap.mem, page)? {
@@ -670,7 +672,7 @@ impl Store {
         }
     }
 
-    /// Takes that block off its page. Wants no room.
+    /// Removes the last block from the first page. Does not allocate.
     fn take_last_kept(&mut self, pages: Cell) -> Result<()> {
         let page = self.heap.get(pages)?;
         let count = page_count(&self.heap.mem, page)?;
@@ -682,14 +684,15 @@ impl Store {
         self.heap.free_unseen(page, PAGE_LEN)
     }
 
-    /// Decides about a block that a dropped snapshot kept, `older` being the next older one.
+    /// Revives or frees a dropped snapshot's block, or passes it to `older`, the next older
+    /// snapshot.
     fn sort(
         &mut self,
         block: Offset,
         older: &mut Option<NextOlder>,
         alive_upto: u64,
     ) -> Result<()> {
-        // Its birth decides who sees it.
+        // The birth epoch determines which snapshots see the block.
         let bytes = self.heap.alloc.bytes_at(block)?;
         self.heap.mem.verify(block, bytes as usize)?;
         let birth = self.heap.mem.word(block)? & BIRTH_MASK;
@@ -706,8 +709,8 @@ impl Store {
         self.enter(at, block)
     }
 
-    /// The catalogue's own blocks with their lengths, the roots of snapshots, and the kept blocks,
-    /// for `check`.
+    /// Lists the catalog's own blocks with their lengths, the snapshot roots and the retained
+    /// blocks, for `check`.
     pub(crate) fn catalogue_parts(&self) -> Result<Parts> {
         let mut parts = Parts::default();
         if self.catalogue == 0 {
@@ -735,16 +738,16 @@ impl Store {
     }
 }
 
-/// What hangs below a catalogue.
+/// Everything reachable from a catalog.
 #[derive(Default)]
 pub(crate) struct Parts {
     pub(crate) blocks: Vec<(Offset, usize)>,
     pub(crate) roots: Vec<u64>,
-    /// Kept blocks that are not live.
+    /// Retained blocks that are not live.
     pub(crate) kept: Vec<Offset>,
-    /// Whether some of those wait to be sorted, so that no snapshot need see them.
+    /// Whether some retained blocks await collection, and so may be unreachable from any snapshot.
     pub(crate) garbage: bool,
-    /// Lists of abandoned trees, and the epoch since which what was born is to be freed.
+    /// Lists of abandoned trees, each with an epoch: blocks born after it are to be freed.
     pub(crate) trees: Vec<(u64, u64)>,
 }
 

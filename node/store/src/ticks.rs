@@ -1,7 +1,6 @@
-//! The processor's counter of time. This crate knows no clock: the counter is here because to read it is
-//! unsafe, and used by the node alone.
+//! The CPU's timestamp counter. Used only by the node, but lives here because reading it is unsafe.
 
-/// What the counter stands at; None where there is none that every program may read.
+/// Reads the counter. Returns `None` on platforms without an unprivileged one.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 #[inline]
 pub fn ticks() -> Option<u64> {
@@ -10,7 +9,7 @@ pub fn ticks() -> Option<u64> {
     Some(unsafe { std::arch::x86_64::_rdtsc() })
 }
 
-/// What the counter stands at; None where there is none that every program may read.
+/// Reads the counter. Returns `None` on platforms without an unprivileged one.
 #[cfg(not(all(target_arch = "x86_64", not(miri))))]
 pub fn ticks() -> Option<u64> {
     None

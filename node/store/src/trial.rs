@@ -1,16 +1,16 @@
-//! Writes that can be taken back: the caller makes them, looks at the result, and leaves no trace. The work of
-//! taking them back is that of the writes, whatever the pool holds. There are two ways.
+//! Speculative execution: writes that can be undone without a trace. Undoing costs as much as the
+//! writes, regardless of the pool's size. There are two modes.
 //!
-//! **In place.** The trial writes as any operation does, and the heap notes the bytes that it writes over. No place
-//! that it frees is used again before its end. Such a trial may also be kept.
+//! **In place.** Writes proceed normally, and the heap logs the bytes that they overwrite. Freed
+//! blocks are not reused until the end. The writes may also be kept.
 //!
-//! **On a branch.** The trial is a generation of its own. Everything else is older than the trial, and so is copied
-//! before it is changed. Such a trial may be paused: readers then see the data from before it, and may hold them. It
-//! also uses at once the places that it frees, so it suits a pool with little room.
+//! **On a branch.** The writes form their own generation, so every existing block is copied before
+//! it is modified. The speculation may be paused, and readers then see and may pin the earlier
+//! data. Freed blocks are reused immediately, which suits a nearly full pool.
 //!
-//! Either way the allocator is shared. So nothing else may be written, sealed, evacuated or cut off until the trial
-//! is over: [`Store::seal`] and the background work find nothing to do, and come again. Places of blocks that died
-//! long ago may be handed out meanwhile.
+//! Both modes share the allocator, so nothing else may be written, sealed, compacted or truncated
+//! until the end: [`Store::seal`] and background work do nothing and retry later. Blocks that died
+//! long ago may still be reused meanwhile.
 
 use crate::alloc::room::{Demand, Spare};
 use crate::alloc::{Alloc, Leaked, event, slab_of};
@@ -19,7 +19,7 @@ use crate::heap::Offset;
 use crate::layout::pool::OFFSET_MASK;
 use crate::pool::Store;
 
-/// A generation that is not the current one: what the trial began on, or a trial that is paused.
+/// An inactive generation: the base of a speculation, or a paused speculation.
 #[derive(Debug)]
 pub(crate) struct Generation {
     root: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Generation {
     counted: Counted,
 }
 
-/// The allocator's numbers that a trial changes.
+/// The allocator counters that a speculation changes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counts {
     pub(crate) epoch_bytes: u64,
@@ -45,29 +45,29 @@ pub(crate) struct Counted {
     pub(crate) counts: Counts,
 }
 
-/// The allocator's state at the beginning of a trial in place.
+/// The allocator's state at the start of an in-place speculation.
 #[derive(Debug)]
 pub(crate) struct Mark {
-    /// How many events it had listed.
+    /// Number of events at that point.
     pub(crate) events: usize,
     pub(crate) counts: Counts,
 }
 
-/// A trial that is under way.
+/// A speculative execution in progress.
 #[derive(Debug)]
 pub(crate) enum Trial {
-    /// With the state from before it.
+    /// Holds the state to restore.
     InPlace { root: u64, kept_count: usize, dropped_trees: u64, mark: Mark },
-    /// With the generation that is not the current one.
+    /// Holds the inactive generation.
     OnBranch { other: Generation, is_paused: bool },
 }
 
-/// The room that a trial in place must find. Hardly any script frees more in the time that such a trial has.
+/// Free space required for an in-place speculation. Few scripts free more within its time limit.
 const IN_PLACE_BYTES: u64 = 2 << 20;
 
 impl Store {
-    /// Begins a trial: all that is written from here on [`undo_trial`](Self::undo_trial) takes back.
-    /// One that `may_pause` ends the generation that is there, so that readers may hold that.
+    /// Starts a speculation: [`undo_trial`](Self::undo_trial) reverts all later writes. With
+    /// `may_pause`, the current generation ends first, so that readers can pin it.
     pub fn begin_trial(&mut self, may_pause: bool) {
         assert!(self.trial.is_none(), "a trial inside a trial");
         if !may_pause && self.has_plenty(&Demand::of_nodes(IN_PLACE_BYTES), Spare::Deletes) {
@@ -93,25 +93,27 @@ impl Store {
         self.exchange_generations();
     }
 
-    /// Whether the trial that is under way lies in place. If that finds no room, one on a branch may.
+    /// Whether an in-place speculation is running. If it runs out of space, one on a branch may
+    /// still fit.
     pub fn is_on_trial_in_place(&self) -> bool {
         matches!(self.trial, Some(Trial::InPlace { .. }))
     }
 
-    /// Whether the trial that is under way can be kept: it lies in place, and has left room for deletes.
+    /// Whether the speculation can be kept: it is in place, and has left the delete reserve intact.
     pub fn may_keep_trial(&self) -> bool {
         self.is_on_trial_in_place() && self.has_plenty(&Demand::default(), Spare::Deletes)
     }
 
-    /// A number that grows with each write of a trial in place.
+    /// A counter that increases with each write of an in-place speculation.
     pub fn trial_progress(&self) -> usize {
         self.heap.undo.len_bytes() + self.heap.alloc.epoch_events()
     }
 
-    /// Makes the trial's writes the beginning of an entry, which [`end_entry`](Self::end_entry) ends.
+    /// Keeps the speculative writes as the start of an entry, which [`end_entry`](Self::end_entry)
+    /// ends.
     ///
     /// # Panics
-    /// Unless the trial [may be kept](Self::may_keep_trial).
+    /// Unless the speculation [may be kept](Self::may_keep_trial).
     pub fn keep_trial(&mut self) {
         assert!(matches!(self.trial.take(), Some(Trial::InPlace { .. })), "a branch never lasts");
         self.heap.undo.end();
@@ -119,30 +121,31 @@ impl Store {
         self.begin_entry();
     }
 
-    /// Whether a trial is under way, be it paused.
+    /// Whether a speculation is running or paused.
     pub fn is_on_trial(&self) -> bool {
         self.trial.is_some()
     }
 
-    /// Shows readers what was there before the trial, until it is resumed. Nothing may be written.
+    /// Shows readers the pre-speculation state until it is resumed. Nothing may be written
+    /// meanwhile.
     pub fn pause_trial(&mut self) {
         if matches!(self.trial, Some(Trial::OnBranch { is_paused: false, .. })) {
             self.exchange_generations();
         }
     }
 
-    /// Goes on with a paused trial.
+    /// Resumes a paused speculation.
     pub fn resume_trial(&mut self) {
         if matches!(self.trial, Some(Trial::OnBranch { is_paused: true, .. })) {
             self.exchange_generations();
         }
     }
 
-    /// Takes back all that was written since the trial began; does nothing without one.
+    /// Reverts all writes of the current speculation, if any.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when what the trial wrote cannot be found again: the pool must not be
-    /// written to any more.
+    /// [`crate::StoreError::Corrupt`] if its blocks cannot be found; the pool must not be written
+    /// again.
     pub fn undo_trial(&mut self) -> Result<()> {
         self.pause_trial();
         match self.trial.take() {
@@ -160,14 +163,14 @@ impl Store {
         }
     }
 
-    /// Puts the generation that is set aside in the place of the current one.
+    /// Swaps the current and the inactive generation.
     fn exchange_generations(&mut self) {
         let Some(Trial::OnBranch { other, is_paused }) = &mut self.trial else { return };
         std::mem::swap(&mut self.root, &mut other.root);
         std::mem::swap(&mut self.heap.epoch, &mut other.epoch);
         std::mem::swap(&mut self.heap.kept, &mut other.kept);
         self.heap.alloc.exchange_counted(&mut other.counted);
-        // The first exchange begins the trial.
+        // The first swap starts the speculation.
         *is_paused = other.epoch > self.heap.epoch;
         self.heap.alloc.is_on_branch = !*is_paused;
         self.heap.mem.set_now(self.heap.epoch);
@@ -175,25 +178,25 @@ impl Store {
 }
 
 impl Alloc {
-    /// What is there, with nothing written yet.
+    /// Returns the counters for a new, empty generation.
     fn counted_anew(&self) -> Counted {
         let counts = Counts { epoch_bytes: 0, epoch_dead_bytes: 0, ..self.counts() };
         Counted { events: Vec::new(), counts }
     }
 
-    /// Frees what was allocated in `events`, which are not the current ones, and forgets what died in
-    /// them.
+    /// Frees the blocks allocated in `events` and revives those that died. `events` is not the
+    /// current list.
     pub(crate) fn undo(&mut self, events: &[u64]) -> Result<()> {
         for &what in events.iter().rev() {
             let offset = what & OFFSET_MASK;
             match what & event::TAG {
-                // Its slab is of the class that it died in: it is still marked as in use.
+                // The block is still marked as in use, so its slab has kept its class.
                 event::DEAD => self.revive(offset)?,
                 event::ALLOC | event::ALLOC_SEALED => self.free_if_taken(offset)?,
                 _ => {}
             }
         }
-        // No list that a commit sees says that these slabs were given to a class.
+        // No checkpoint will see the events that formatted these slabs.
         let formatted = events.iter().filter(|&what| what & event::TAG == event::FORMAT);
         for (slab, _) in formatted.filter_map(|what| slab_of(what & OFFSET_MASK)) {
             self.unformat(slab);

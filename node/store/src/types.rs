@@ -1,4 +1,4 @@
-//! The types of values: all that the store knows of each stands in its row.
+//! Value types and encodings, each defined by one table row.
 
 use crate::layout::pool::{ARTIFACTS, JSON, STREAMS};
 
@@ -19,14 +19,14 @@ pub enum Type {
     Module = 8,
 }
 
-/// The trees of a value that does not lie beside its key.
+/// The trees of a value that is not inline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trees {
-    /// None: its bytes lie in chunks.
+    /// None: its bytes are stored in chunks.
     None,
     /// A trie of names.
     Members,
-    /// A trie of names, and their order by deadline.
+    /// A trie of names, and their order by expiry time.
     Fields,
     /// A trie of names, and their order by score.
     Ranked,
@@ -36,7 +36,8 @@ pub enum Trees {
     TwoLists,
 }
 
-/// By number: the name that TYPE answers, the trees, and the `incompat` bit that a pool gets with the first value.
+/// Indexed by type number: the TYPE reply, the trees, and the `incompat` bit set by the first such
+/// value.
 const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::String, "string", Trees::None, 0),
     (Type::List, "list", Trees::List, 0),
@@ -46,7 +47,7 @@ const TYPES: [(Type, &str, Trees, u32); 9] = [
     (Type::Stream, "stream", Trees::TwoLists, STREAMS),
     (Type::Json, "ReJSON-RL", Trees::List, JSON),
     (Type::Artifact, "artifact", Trees::None, ARTIFACTS),
-    // Only the fourth engine writes it, and that has a bit of its own.
+    // Only written from engine version 4 on, which has its own bit.
     (Type::Module, "module", Trees::TwoLists, 0),
 ];
 
@@ -56,7 +57,7 @@ impl Type {
         TYPES.get(usize::from(byte)).map(|row| row.0)
     }
 
-    /// As TYPE answers it for a value with this encoding.
+    /// The TYPE reply for a value with this encoding.
     pub fn name(self, encoding: Encoding) -> &'static str {
         match (self, encoding) {
             (Type::Module, Encoding::VectorSet) => "vectorset",
@@ -101,7 +102,7 @@ pub enum Encoding {
     Suggestions = 11,
 }
 
-/// By number.
+/// Indexed by encoding number.
 const ENCODINGS: [(Encoding, &str); 12] = [
     (Encoding::Raw, "raw"),
     (Encoding::Int, "int"),
@@ -123,7 +124,7 @@ impl Encoding {
         ENCODINGS.get(usize::from(byte)).map(|row| row.0)
     }
 
-    /// As OBJECT ENCODING answers it.
+    /// The OBJECT ENCODING reply.
     pub fn name(self) -> &'static str {
         ENCODINGS[self as usize].1
     }

@@ -1,14 +1,14 @@
-//! The bytes that a trial in place has written over, so that they can be put back.
+//! The undo log for in-place speculative execution.
 
 use crate::error::Result;
 use crate::heap::Offset;
 use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK};
 use crate::persist::Mem;
 
-/// A buffer that grew beyond this is not kept for the next trial.
+/// Maximum buffer capacity retained between speculations.
 const KEPT_BYTES: usize = 256 << 10;
 
-/// Notes of old bytes. A word with their place and length follows them, so the notes are read from the end.
+/// Undo records: the old bytes, then a word with their offset and length. Read from the end.
 #[derive(Debug, Default)]
 pub(crate) struct Undo {
     notes: Vec<u8>,
@@ -16,19 +16,18 @@ pub(crate) struct Undo {
 }
 
 impl Undo {
-    /// Notes what lies at `at`, before it is written over.
+    /// Saves the bytes at `at` before they are overwritten.
     pub(crate) fn save(&mut self, mem: &Mem, at: Offset, len: usize) -> Result<()> {
         self.notes.extend_from_slice(mem.bytes(at, len)?);
         self.notes.extend_from_slice(&(at | (len as u64) << OFFSET_BITS).to_le_bytes());
         Ok(())
     }
 
-    /// How long the notes are.
     pub(crate) fn len_bytes(&self) -> usize {
         self.notes.len()
     }
 
-    /// Puts all noted bytes back, the newest first.
+    /// Restores all saved bytes, newest first.
     pub(crate) fn put_back(&self, mem: &Mem) -> Result<()> {
         let mut notes = &self.notes[..];
         while let Some((before, word)) = notes.split_last_chunk() {
@@ -40,7 +39,7 @@ impl Undo {
         Ok(())
     }
 
-    /// Forgets the notes, and takes no more.
+    /// Clears and disables the log.
     pub(crate) fn end(&mut self) {
         self.is_on = false;
         self.notes.clear();

@@ -1,4 +1,5 @@
-//! The inner loop of a search for near vectors. It sums whole numbers, so every processor gets the same bits.
+//! Dot product kernel for nearest-neighbor search. It uses integers, so results are identical on
+//! every CPU.
 
 /// Products whose sum fits 32 bits: 512 * 128 * 32,767 is below 2^31.
 const BLOCK: usize = 512;

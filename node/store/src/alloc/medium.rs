@@ -1,26 +1,27 @@
-//! What the medium beneath a pool has room for, which others may take at any moment.
+//! Preallocation on the underlying storage, whose free space other programs may take at any time.
 //!
-//! An operation that was agreed on and finds no room in its middle can neither be undone nor skipped. So
-//! some extents are always set aside on the medium, behind the pool's end. When the medium has none left
-//! to set aside, it refuses: what is there is all that there is from then on, as if it were the limit.
-//! Whoever proposes operations weighs them against that, and what is set aside is left to those that were
-//! agreed on before. It is over when the medium, asked again, has room for as many as before.
+//! A committed operation that runs out of space midway can be neither undone nor skipped, so a few
+//! extents are always preallocated past the pool's end. If preallocation fails, the storage counts
+//! as full and the pool's current size acts as its limit. The proposer admits operations against
+//! that limit, and the preallocated space is reserved for those already committed. This ends when a
+//! retry restores the full preallocation.
 
 use super::{Alloc, ranges};
 use crate::error::StoreError;
 
-/// Extents set aside: more than an entry takes that is not weighed before it is applied.
+/// Extents to preallocate: more than any entry needs whose demand is not checked before it is
+/// applied.
 const EXTENTS_ASIDE: u64 = 4;
 
-/// What is known of the medium's room.
+/// Preallocation state.
 #[derive(Debug, Default)]
 pub(super) struct MediumRoom {
-    /// Extents up to here have their space.
+    /// Extents below this number have space allocated.
     aside_upto: u64,
     refusal: Option<Refusal>,
 }
 
-/// What the system said, kept to be told again.
+/// A saved out-of-space error, for reporting again.
 #[derive(Debug)]
 struct Refusal {
     doing: String,
@@ -29,25 +30,25 @@ struct Refusal {
 }
 
 impl MediumRoom {
-    /// Whether it had no room when it was last asked.
+    /// Whether the last allocation failed for lack of space.
     #[inline]
     pub(super) fn refuses(&self) -> bool {
         self.refusal.is_some()
     }
 
-    /// Whether the next extent of `extents` has its space.
+    /// Whether the extent after the first `extents` is preallocated.
     pub(super) fn has_aside(&self, extents: u64) -> bool {
         self.aside_upto > extents
     }
 
-    /// What it said.
+    /// Returns the saved error.
     pub(super) fn refusal(&self) -> Option<StoreError> {
         let Refusal { doing, code, kind } = self.refusal.as_ref()?;
         let source = code.map_or_else(|| (*kind).into(), std::io::Error::from_raw_os_error);
         Some(StoreError::io(doing.clone(), source))
     }
 
-    /// Takes note of an error, if it is one of room.
+    /// Saves an error if it means out of space.
     pub(super) fn note_refusal(&mut self, error: &StoreError) {
         if let StoreError::Io { doing, source } = error
             && error.is_no_room()
@@ -59,7 +60,7 @@ impl MediumRoom {
 }
 
 impl Alloc {
-    /// Has the medium set aside what is missing of that, if it has the room.
+    /// Tops up the preallocation, if the storage has space.
     pub(crate) fn set_aside(&mut self) {
         let upto = self.aside_wanted();
         let from = self.medium.aside_upto.max(self.extents());
@@ -73,29 +74,29 @@ impl Alloc {
         }
     }
 
-    /// Whether some of that is missing.
+    /// Whether the preallocation is incomplete.
     pub(crate) fn lacks_aside(&self) -> bool {
         self.medium.refuses() || self.medium.aside_upto < self.aside_wanted()
     }
 
     fn aside_wanted(&self) -> u64 {
         let upto = (self.extents() + EXTENTS_ASIDE).min(self.extents_in_limit());
-        // An entry may take more than the limit, until evacuation gives that back.
+        // An entry may exceed the limit, until compaction shrinks the pool again.
         upto.max(self.extents() + 1).min(self.extents_mapped_at_most)
     }
 
-    /// Takes note that the file was cut: what was set aside behind its end has gone too.
+    /// Resets the preallocation after a truncation, which released it.
     pub(crate) fn forget_aside(&mut self) {
         self.medium.aside_upto = 0;
     }
 
-    /// Whether the medium has no room for more than there is.
+    /// Whether the storage is full.
     #[inline]
     pub(crate) fn refuses_to_grow(&self) -> bool {
         self.medium.refuses()
     }
 
-    /// What it says then.
+    /// Returns the storage's out-of-space error, if it is full.
     pub(crate) fn medium_refusal(&self) -> Option<StoreError> {
         self.medium.refusal()
     }

@@ -1,9 +1,9 @@
-//! Extents, slabs, size classes: where a block goes and when its place is free again.
+//! The slab allocator: extents, slabs and size classes.
 //!
-//! The bitmaps here are the *working* ones of the writer: a bit is set from allocation until the
-//! place may be written again. What is durable is computed from each epoch's list of events by
-//! the committer (`pool::commit`), never copied from here, for these are already ahead. A crash
-//! forgets this module's state whole; slabs load lazily from their records.
+//! The bitmaps here are the writer's *working* copies: a bit is set from allocation until the block
+//! may be reused. They run ahead of the durable bitmaps, so the checkpointer (`pool::checkpoint`)
+//! computes those from each epoch's events instead. A crash loses all of this module's state; slabs
+//! load lazily from their records.
 
 mod medium;
 pub mod record;
@@ -24,14 +24,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// What happened to a block or slab in an epoch: a tag above a 48-bit offset.
+/// Allocation events of an epoch: a tag above a 48-bit offset.
 pub mod event {
     #![allow(missing_docs)]
     /// A block was allocated; its CRC is still to be filled in.
     pub const ALLOC: u64 = 0 << 60;
     /// A block was allocated and carries its CRC.
     pub const ALLOC_SEALED: u64 = 1 << 60;
-    /// A block of this epoch was freed; its place may be reused at once.
+    /// A block of this epoch was freed and may be reused immediately.
     pub const FREE: u64 = 2 << 60;
     /// A block of an earlier epoch died.
     pub const DEAD: u64 = 3 << 60;
@@ -40,24 +40,24 @@ pub mod event {
     pub const TAG: u64 = 7 << 60;
 }
 
-/// Record sets loaded before growing instead, so that one allocation never scans a whole pool.
+/// Extents loaded before growing instead, so that one allocation never scans the whole pool.
 const LOADS_A_TRY: usize = 8;
 
-/// Slabs that are free before a change begins: each size of block may need one, and then some.
+/// Free slabs required before a change starts: one per block size that it may need, plus a margin.
 const SLABS_A_CHANGE: usize = 24;
 
-/// So many times what is allowed a pool may grow to for what was agreed on.
+/// Multiple of its capacity that a pool may grow to in order to apply committed entries.
 const EXCESS: u64 = 2;
 
-/// Extents that a pool may have beyond what it uses while that is more than it is allowed.
+/// Spare extents allowed above current usage while a pool is over capacity.
 const EXTENTS_TO_MOVE_IN: u64 = 3;
 
-/// Extents that a pool may have beyond all others so that it can be evacuated at all.
+/// Extra extents, beyond all other limits, that let compaction start.
 const EXTENTS_LENT: u64 = 2;
 
 const NO_CLASS: u8 = u8::MAX;
 
-/// How much of the block that is written next is fetched ahead.
+/// Bytes to prefetch of the next block to be allocated.
 const FETCHED_BYTES: u64 = 256;
 
 struct Slab {
@@ -65,13 +65,13 @@ struct Slab {
     used: u16,
     /// Word from which to look for a free bit.
     hint: u16,
-    /// On its class's list of slabs with room.
+    /// On its class's list of partial slabs.
     listed: bool,
-    /// Being emptied: nothing more is put here until it is empty or evacuation ends.
+    /// Being compacted: takes no allocations until it is empty or compaction ends.
     leaving: bool,
-    /// Snapshots see blocks in it, so that it cannot be emptied.
+    /// Holds blocks visible to snapshots, so it cannot be compacted.
     stuck: bool,
-    /// Its record cannot be read: what lies in it stays as it is, and nothing more is put there.
+    /// Its record is corrupt: existing blocks stay, and nothing more is allocated here.
     damaged: bool,
     bits: Bits,
 }
@@ -90,7 +90,7 @@ impl Slab {
         }
     }
 
-    /// A slab whose record is damaged: full, of no class.
+    /// A slab whose record is corrupt: full, with no class.
     fn unreadable() -> Slab {
         Slab { damaged: true, ..Slab::empty() }
     }
@@ -126,7 +126,7 @@ impl Slab {
         None
     }
 
-    /// The free block that is taken next, if it is not far.
+    /// The next free block, if it is near the hint.
     #[inline]
     fn next(&self) -> Option<usize> {
         let near = self.bits.iter().enumerate().skip(self.hint as usize).take(3);
@@ -138,8 +138,7 @@ impl Slab {
 /// The slabs of an extent whose records were read.
 struct Extent {
     slabs: Box<[Slab]>,
-    /// One of them at least cannot be read. It stands here so that a search for damage need not go
-    /// to each slab.
+    /// At least one slab record is corrupt. Cached to avoid checking each slab.
     has_damage: bool,
 }
 
@@ -165,7 +164,7 @@ impl FromIterator<Slab> for Extent {
     }
 }
 
-/// What the medium says of a slab.
+/// Result of reading a slab's record.
 enum Found {
     /// It was never used.
     Nothing,
@@ -177,25 +176,25 @@ enum Found {
 #[derive(Default)]
 struct Class {
     current: Option<u64>,
-    /// Slabs with room; entries may be out of date and are checked when taken. Whichever has had some for
-    /// longest comes first: by then more has died in it, and what is written next lies close together.
+    /// Slabs with free blocks; entries may be stale and are validated on use. FIFO, because the
+    /// oldest has accumulated more free blocks, which improves write locality.
     partial: VecDeque<u64>,
 }
 
-/// What the allocator holds, for INFO and `inspect`.
+/// Space usage, for INFO and `inspect`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
     /// Bytes of data extents in the file.
     pub extents_bytes: u64,
-    /// Bytes of slabs that hold blocks, those that were not looked at yet among them.
+    /// Bytes of slabs that hold blocks, including slabs not yet loaded.
     pub used_bytes: u64,
     /// Bytes of blocks that the live tree uses, by size class.
     pub live_bytes: u64,
-    /// Bytes of dead blocks that may not be written yet.
+    /// Bytes of dead blocks that are not yet reusable.
     pub dead_bytes: u64,
-    /// Bytes of dead blocks that snapshots see.
+    /// Bytes of dead blocks retained for snapshots.
     pub kept_bytes: u64,
-    /// Bytes the operator allows.
+    /// Configured capacity, in bytes.
     pub capacity_bytes: u64,
 }
 
@@ -208,21 +207,22 @@ pub struct Alloc {
     /// The lowest is used first: dirty pages in sequence sync ten times faster, and the end of the
     /// file empties.
     free_slabs: BTreeSet<u64>,
-    /// Slabs of a class, of the extents that are loaded.
+    /// Slabs assigned to a class, in the loaded extents.
     slabs_in_use: u64,
-    /// Slabs that are being emptied.
+    /// Slabs being compacted.
     slabs_leaving: u64,
     extents_loaded: u64,
     /// First extent that may not be loaded yet.
     unloaded: usize,
     capacity_bytes: u64,
-    /// Extents that the medium has addresses for: a limit may be raised beyond them elsewhere.
+    /// Extents that fit in the reserved address range. The limit may be raised beyond this
+    /// elsewhere.
     extents_mapped_at_most: u64,
-    /// What the medium beneath has room for.
+    /// Free-space state of the underlying storage.
     medium: MediumRoom,
-    /// Extents that one of the two superblocks counts, or may.
+    /// Extents that either superblock may include.
     pub(crate) counted_extents: u64,
-    /// Extents that there may be while there are more than the capacity allows: room to move in.
+    /// Extent limit while the pool is over capacity, including working space for compaction.
     extents_meanwhile: u64,
     live_bytes: u64,
     dead_bytes: u64,
@@ -230,40 +230,41 @@ pub struct Alloc {
     events: Vec<u64>,
     epoch_bytes: u64,
     epoch_dead_bytes: u64,
-    /// What operations will take that are agreed on: evacuation leaves it alone.
+    /// Space reserved for committed operations, which compaction must not use.
     pub(crate) promised_bytes: u64,
-    /// Slabs that are left to the dropping of snapshots.
+    /// Slabs reserved for dropping snapshots.
     pub(crate) held_slabs: u64,
-    /// Keys are evicted for room.
+    /// Keys are evicted to free space.
     pub(crate) is_cache: bool,
-    /// What is written now was agreed on: it must find room.
+    /// The current writes belong to a committed entry and must not run out of space.
     pub(crate) is_agreed: bool,
-    /// What has died and cannot be given back.
+    /// Dead blocks that cannot be freed.
     pub(crate) leaked: Leaked,
-    /// Blocks of the current epoch that were freed since the last savepoint, where there are any.
+    /// Blocks of the current epoch freed since the last savepoint; `None` if frees are not
+    /// deferred.
     freed: Option<Vec<u64>>,
-    /// The savepoint that is lost when there is no more room for those.
+    /// The savepoint to invalidate if those blocks must be reused early.
     savepoints: Option<Arc<Savepoints>>,
-    /// During a trial in place: how many blocks were freed before it. Its undo takes the later ones off the list.
+    /// During an in-place speculation, the length of `freed` at its start. Undo truncates to it.
     pub(crate) freed_before_trial: Option<usize>,
-    /// The current writes lie on a branch, and will be taken back.
+    /// The current writes are on a speculative branch and will be undone.
     pub(crate) is_on_branch: bool,
     /// Slabs as the last process left them, until they are loaded.
     pub(crate) resumed: Slabs,
 }
 
-/// What has died and is not given back, for a block on the way to it, or the record of its slab, is
-/// damaged. It stays marked as in use, now and after a restart: nothing is ever written over it.
+/// Dead blocks that cannot be freed because an ancestor or their slab record is corrupt. They stay
+/// marked as in use, also after a restart, and are never overwritten.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Leaked {
-    /// Blocks, each with all that only it leads to.
+    /// Number of leaked subtrees.
     pub pieces: u64,
-    /// Where the first of them lies, in the pool's file.
+    /// File offset of the first one.
     pub first_at: Option<u64>,
 }
 
 impl Leaked {
-    /// Notes one more.
+    /// Records a leaked block.
     pub(crate) fn note(&mut self, at: u64) {
         self.pieces += 1;
         self.first_at.get_or_insert(at);
@@ -314,7 +315,8 @@ impl Alloc {
         }
     }
 
-    /// One that has the same [usage](Self::usage), and knows no slab.
+    /// Returns an allocator with the same [usage](Self::usage) and no loaded slabs, for a read
+    /// snapshot.
     pub(crate) fn stand_in(&self) -> Alloc {
         let (mem, committed) = (self.mem.clone(), self.committed.clone());
         Alloc {
@@ -326,10 +328,10 @@ impl Alloc {
         }
     }
 
-    /// Class and bitmap of a slab in use; `None` of one that is not, or not there.
+    /// Returns a slab's class and bitmap, or `None` if it is unused or does not exist.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when its record is damaged.
+    /// [`StoreError::Corrupt`] when its record is corrupt.
     pub(crate) fn slab_in_use(&self, slab: u64) -> Result<Option<(u8, Bits)>> {
         match self.extents.get((slab / SLABS_PER_EXTENT) as usize) {
             None => Ok(None),
@@ -352,7 +354,7 @@ impl Alloc {
         self.extents.len() as u64
     }
 
-    /// What is used and what is allowed.
+    /// Returns the current usage and capacity.
     pub fn usage(&self) -> Usage {
         Usage {
             extents_bytes: self.extents() * EXTENT,
@@ -391,8 +393,8 @@ impl Alloc {
         std::mem::replace(&mut self.events, next)
     }
 
-    /// Sets what the operator allows, in bytes of data extents and their records. When there is more
-    /// than that, evacuation gives it back as far as what lives can do without.
+    /// Sets the capacity, in bytes of data extents and their records. Compaction releases any
+    /// excess, as far as the live data allows.
     pub fn set_capacity(&mut self, capacity_bytes: u64) {
         if capacity_bytes < self.capacity_bytes {
             self.extents_meanwhile = self.extents() + EXTENTS_TO_MOVE_IN;
@@ -400,7 +402,7 @@ impl Alloc {
         self.capacity_bytes = capacity_bytes;
     }
 
-    /// Class and block size for `len` bytes.
+    /// Size class for `len` bytes.
     #[inline]
     fn class_of(len: usize) -> usize {
         CLASS_BY_WORDS[len.div_ceil(8)] as usize
@@ -412,7 +414,7 @@ impl Alloc {
         CLASS_BYTES[Self::class_of(len)] as usize
     }
 
-    /// A place for a block of `len` bytes (at most `BLOCK_MAX`).
+    /// Allocates a block of `len` bytes (at most `BLOCK_MAX`).
     ///
     /// # Errors
     /// [`StoreError::Full`] when the pool may not grow.
@@ -429,7 +431,7 @@ impl Alloc {
         let (start, bytes) = (slab_at(slab), CLASS_BYTES[class] as u64);
         let offset = start + index as u64 * bytes;
         if let Some(next) = next {
-            // Its lines were last used long ago: they come while this one is being written.
+            // The next block is cold; prefetch it while this one is written.
             let next = start + next as u64 * bytes;
             self.mem.prefetch_bytes(next, bytes.min(FETCHED_BYTES) as usize);
         }
@@ -439,11 +441,10 @@ impl Alloc {
         Ok(offset)
     }
 
-    /// Makes sure that blocks of any size can be allocated for one change of a few paths, so that
-    /// it never has to stop half-way.
+    /// Ensures enough free slabs for one change of a few paths, so that it cannot fail halfway.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when so little is left that it is for deletions alone.
+    /// [`StoreError::Full`] if only the delete reserve is left.
     #[inline]
     pub fn ensure(&mut self) -> Result<()> {
         if self.free_slabs.len() >= SLABS_A_CHANGE { Ok(()) } else { self.find_slabs() }
@@ -451,7 +452,7 @@ impl Alloc {
 
     #[cold]
     fn find_slabs(&mut self) -> Result<()> {
-        // What is free after an open lies at the end, more likely than not.
+        // After an open, free slabs are most likely at the end.
         if let Some(last) = self.extents.len().checked_sub(1) {
             self.load(last)?;
         }
@@ -462,8 +463,8 @@ impl Alloc {
         Ok(())
     }
 
-    /// Loads another extent or, when a few have been, grows; where there is no growth, be it for the
-    /// limit or for the disk, whatever has room already must be found.
+    /// Loads another extent or, after a few loads, grows the pool. If the limit or the disk
+    /// prevents growth, keeps searching existing extents.
     fn find_room(&mut self, loads: &mut usize) -> Result<()> {
         if *loads < LOADS_A_TRY && self.load_next()? {
             *loads += 1;
@@ -482,8 +483,8 @@ impl Alloc {
         }
     }
 
-    /// Frees a block of the current epoch, `len` bytes long: its place is free at once, or from the next
-    /// savepoint on.
+    /// Frees a block of `len` bytes from the current epoch. It is reusable immediately, or after
+    /// the next savepoint.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
@@ -501,19 +502,19 @@ impl Alloc {
         Ok(())
     }
 
-    /// Makes places free again that were freed since the last savepoint.
+    /// Releases the blocks freed since the last savepoint.
     pub(crate) fn release_freed(&mut self) {
         let Some(mut freed) = self.freed.take() else { return };
         for block in freed.drain(..) {
             if self.release(block).is_err() {
-                // To leave the place unused is safe.
+                // Leaking the block is safe.
                 self.leaked.note(block);
             }
         }
         self.freed = Some(freed);
     }
 
-    /// The same where there is no other room. Then nobody can go back to the last savepoint any more.
+    /// Releases those blocks early as a last resort, which invalidates the last savepoint.
     fn release_freed_early(&mut self) -> bool {
         if self.freed.as_ref().is_none_or(Vec::is_empty) || self.freed_before_trial.is_some() {
             return false;
@@ -523,19 +524,18 @@ impl Alloc {
         true
     }
 
-    /// From now on places that are freed wait for the next savepoint, for who goes back to the last one needs
-    /// what lies there; without savepoints none waits.
+    /// Defers reuse of freed blocks until the next savepoint, because resuming from the last one
+    /// needs their contents. `None` turns this off.
     pub(crate) fn hold_freed(&mut self, savepoints: Option<Arc<Savepoints>>) {
         self.release_freed();
         self.freed = savepoints.is_some().then(Vec::new);
         self.savepoints = savepoints;
     }
 
-    /// Notes that a block of an earlier epoch died, `len` bytes long.
+    /// Records the death of a block of `len` bytes from an earlier epoch.
     ///
-    /// Its slab is loaded first: the commits that follow overwrite the records it was loaded from.
-    /// In a slab whose record is damaged it leaks: no commit writes that record, and nobody writes
-    /// into that slab.
+    /// Its slab is loaded first, because later checkpoints overwrite the slab's records. If the
+    /// record is corrupt the block leaks: neither that record nor that slab is ever written.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such slab.
@@ -556,14 +556,14 @@ impl Alloc {
         Ok(())
     }
 
-    /// Notes that a block of `len` bytes died and that snapshots see it: its place stays taken.
+    /// Accounts for a dead block of `len` bytes that stays allocated for snapshots.
     pub(crate) fn keep(&mut self, len: usize) {
         let bytes = Self::block_bytes(len) as u64;
         self.live_bytes = self.live_bytes.saturating_sub(bytes);
         self.kept_bytes += bytes;
     }
 
-    /// Notes that no snapshot sees a kept block any more; returns its bytes.
+    /// Marks a retained block as dead once no snapshot sees it. Returns its size.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
@@ -575,7 +575,7 @@ impl Alloc {
         Ok(bytes)
     }
 
-    /// Notes that the live tree has got a kept block back.
+    /// Marks a retained block as live again.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
@@ -586,17 +586,17 @@ impl Alloc {
         Ok(())
     }
 
-    /// Bytes of dead blocks that snapshots see, as the catalogue has it.
+    /// Sets the retained bytes from the catalog.
     pub(crate) fn set_kept_bytes(&mut self, bytes: u64) {
         self.kept_bytes = bytes;
     }
 
-    /// Bytes of blocks that the live tree uses, after it was exchanged for an earlier one.
+    /// Sets the live bytes after the live tree was replaced by an earlier one.
     pub(crate) fn set_live_bytes(&mut self, bytes: u64) {
         self.live_bytes = bytes;
     }
 
-    /// Goes on with what another process has left.
+    /// Restores the state saved by a previous process.
     pub(crate) fn resume(&mut self, extents: u64, [live, dead]: [u64; 2], slabs: Slabs) {
         let (mem, committed) = (Arc::clone(&self.mem), self.committed.clone());
         let counted = self.counted_extents;
@@ -606,7 +606,7 @@ impl Alloc {
         self.resumed = slabs;
     }
 
-    /// Which slab records count.
+    /// The epochs whose slab records are valid.
     pub(crate) fn committed(&self) -> &Committed {
         &self.committed
     }
@@ -621,8 +621,7 @@ impl Alloc {
         }
     }
 
-    /// Makes the place of a dead block free, once no committed root, fall-back root or pin can
-    /// see it.
+    /// Makes a dead block reusable, once no checkpointed root, fallback root or pin can see it.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when there is no such block.
@@ -633,7 +632,7 @@ impl Alloc {
         Ok(())
     }
 
-    /// Starts fetching what [`reuse`](Self::reuse) will look at for a block that comes soon.
+    /// Prefetches the slab state that [`reuse`](Self::reuse) will need for this block.
     #[inline]
     pub(crate) fn prefetch_slab(&self, offset: u64) {
         if let Some(slab) = self.loaded_slab(offset) {
@@ -641,7 +640,7 @@ impl Alloc {
         }
     }
 
-    /// The second step of that, for a block that comes next but some.
+    /// Second prefetch stage: the block's bitmap word.
     #[inline]
     pub(crate) fn prefetch_bits(&self, offset: u64) {
         let Some((_, within)) = slab_of(offset) else { return };
@@ -658,7 +657,7 @@ impl Alloc {
         Some(&extent[(slab % SLABS_PER_EXTENT) as usize])
     }
 
-    /// The numbers that a trial changes.
+    /// The counters that a speculation changes.
     pub(crate) fn counts(&self) -> Counts {
         let Alloc { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked, .. } = *self;
         Counts { epoch_bytes, epoch_dead_bytes, live_bytes, kept_bytes, leaked }
@@ -670,20 +669,21 @@ impl Alloc {
         (self.live_bytes, self.kept_bytes, self.leaked) = (live_bytes, kept_bytes, leaked);
     }
 
-    /// Exchanges what is counted and listed for the current generation.
+    /// Swaps the current generation's events and counters with `other`.
     pub(crate) fn exchange_counted(&mut self, other: &mut Counted) {
         std::mem::swap(&mut self.events, &mut other.events);
         let counts = std::mem::replace(&mut other.counts, self.counts());
         self.set_counts(counts);
     }
 
-    /// Begins a trial in place: until its end no place is used again that it frees. Returns what is counted now.
+    /// Starts an in-place speculation, during which freed blocks are not reused. Returns the state
+    /// to restore.
     pub(crate) fn mark(&mut self) -> Mark {
         self.freed_before_trial = Some(self.freed.get_or_insert_default().len());
         Mark { events: self.events.len(), counts: self.counts() }
     }
 
-    /// Forgets what was counted, listed and freed since `mark`; returns the events since then.
+    /// Restores the counters and lists to `mark`. Returns the events since then.
     pub(crate) fn go_back_to(&mut self, mark: &Mark) -> Vec<u64> {
         if let (Some(freed), Some(before)) = (&mut self.freed, self.freed_before_trial) {
             freed.truncate(before);
@@ -692,7 +692,7 @@ impl Alloc {
         self.events.split_off(mark.events)
     }
 
-    /// Ends a trial in place. Without savepoints no freed place has to wait any longer.
+    /// Ends an in-place speculation. Without savepoints, deferred frees are released now.
     pub(crate) fn unmark(&mut self) {
         self.freed_before_trial = None;
         if self.savepoints.is_none() {
@@ -700,15 +700,15 @@ impl Alloc {
         }
     }
 
-    /// Takes back that a block died.
+    /// Undoes a block's death.
     pub(crate) fn revive(&mut self, offset: u64) -> Result<()> {
         let bytes = self.bytes_at(offset)?;
         self.dead_bytes = self.dead_bytes.saturating_sub(bytes);
         Ok(())
     }
 
-    /// Frees the place of a block that a trial allocated, unless that did so itself. Nobody else can
-    /// have taken it since: it was free before.
+    /// Frees a block allocated by a speculation, unless the speculation already freed it. Nothing
+    /// else can have allocated it since.
     pub(crate) fn free_if_taken(&mut self, offset: u64) -> Result<()> {
         let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
         let state = self.slab(slab);
@@ -717,7 +717,7 @@ impl Alloc {
         if is_taken { self.release(offset).map(drop) } else { Ok(()) }
     }
 
-    /// Takes a slab from its class that was given to it in a trial and is empty again.
+    /// Frees a slab that a speculation formatted, if it is empty again.
     pub(crate) fn unformat(&mut self, slab: u64) {
         let state = self.slab(slab);
         let class = state.class as usize;
@@ -760,7 +760,7 @@ impl Alloc {
         Ok(bytes)
     }
 
-    /// Takes an empty slab from its class.
+    /// Returns an empty slab to the free list.
     #[cold]
     #[inline(never)]
     fn vacate(&mut self, slab: u64) {
@@ -783,7 +783,7 @@ impl Alloc {
         let mut loads = 0;
         loop {
             while let Some(slab) = self.classes[class].partial.pop_front() {
-                // Entries outlive the slab's extent, its emptying and its next class.
+                // The entry may be stale: the slab may have been truncated, emptied or reformatted.
                 if slab / SLABS_PER_EXTENT >= self.extents() {
                     continue;
                 }
@@ -842,7 +842,7 @@ impl Alloc {
         }
         let first = extent as u64 * SLABS_PER_EXTENT;
         let numbers = first..first + SLABS_PER_EXTENT;
-        // All of them before anything follows from one.
+        // Read all records before changing any state.
         let found: Vec<Found> =
             numbers.clone().map(|slab| self.look_up(slab)).collect::<Result<_>>()?;
         for resumed in self.resumed.iter_mut().skip(first as usize).take(SLABS_PER_EXTENT as usize)
@@ -855,7 +855,7 @@ impl Alloc {
         Ok(())
     }
 
-    /// What the medium says of a slab.
+    /// Reads a slab's record, preferring resumed state.
     fn look_up(&self, slab: u64) -> Result<Found> {
         if let Some(Some(resumed)) = self.resumed.get(slab as usize) {
             return Ok(Found::Record(resumed.clone()));
@@ -869,8 +869,7 @@ impl Alloc {
 
     fn load_slab(&mut self, slab: u64, found: Found) -> Slab {
         let found = match found {
-            // Which of its blocks are free nobody knows: it counts as full. Scrubbing and `check` say
-            // where it is.
+            // Its free blocks are unknown, so it counts as full. Scrubbing and `check` report it.
             Found::Damage => {
                 self.slabs_in_use += 1;
                 return Slab::unreadable();
@@ -890,8 +889,8 @@ impl Alloc {
         Slab { class: found.class, used: used as u16, listed, bits: found.bits, ..Slab::empty() }
     }
 
-    /// Slabs that the file may grow by. While it is longer than allowed, it may be as long as what is
-    /// used and some more: what is there must be copied to be moved, or even to be deleted.
+    /// Slabs that the file may grow by. Over capacity, it may grow to its usage plus some headroom,
+    /// because moving or even deleting data requires copies.
     fn slabs_to_grow_by(&self) -> u64 {
         if self.medium.refuses() {
             return 0;
@@ -905,37 +904,37 @@ impl Alloc {
         most.saturating_sub(self.extents()) * SLABS_PER_EXTENT
     }
 
-    /// Whether the file may grow beyond what is allowed, which evacuation gives back: a replica that
-    /// cannot apply what was agreed on is of no use any more, and another's pool had room for it.
+    /// Whether the file may grow beyond its capacity, until compaction shrinks it again. A replica
+    /// must be able to apply a committed entry, which fit in another replica's pool.
     fn may_exceed(&self) -> bool {
         if self.medium.refuses() {
             return self.is_agreed && self.medium.has_aside(self.extents());
         }
         let most = (EXCESS * self.extents_allowed()).max(self.extents_with_lent());
-        // What has room already is found first.
+        // Use existing free space first.
         let is_known = self.extents_loaded == self.extents();
         self.is_agreed && is_known && self.extents() < most.min(self.extents_mapped_at_most)
     }
 
-    /// Extents that the pool may have so that it can be evacuated at all: beyond what it is allowed, or,
-    /// while a lower limit has left it with more, beyond what it may have meanwhile.
+    /// Extent limit including the emergency extents for compaction. They add to the capacity, or to
+    /// the temporary limit after the capacity was lowered.
     fn extents_with_lent(&self) -> u64 {
         let lent = self.extents_allowed() + EXTENTS_LENT;
         if self.extents() > lent { self.extents_meanwhile + EXTENTS_LENT } else { lent }
     }
 
-    /// Whether agreed writes have left no room for deletes, and no commit gives any. A dropped snapshot would, but a
-    /// cache must go on without an operator.
+    /// Whether committed writes have exhausted the delete reserve and no checkpoint will restore
+    /// it. Dropping a snapshot would, but a cache must recover without an operator.
     fn is_stuck_full(&self) -> bool {
         !self.has_slabs_for_deletes()
             && (self.held_slabs == 0 || self.is_cache)
             && self.dead_bytes < SLAB
     }
 
-    /// An extent beyond what is allowed, for evacuation to begin with where the last slabs are gone: it
-    /// frees many for the few that it takes, and gives this back. Says whether there is one.
+    /// Adds an extent beyond the capacity so that compaction can start without free slabs.
+    /// Compaction frees more than it uses, and returns the extent. Returns whether one was added.
     pub(crate) fn lend_extent(&mut self) -> bool {
-        // What is set aside of a medium without room is for what was agreed on.
+        // On full storage, preallocated space is reserved for committed entries.
         if self.medium.refuses()
             || self.extents() >= self.extents_with_lent() && !self.is_stuck_full()
         {
@@ -955,7 +954,8 @@ impl Alloc {
         if want == 0 {
             return Err(self.medium.refusal().unwrap_or(StoreError::Full));
         }
-        // Those that are taken back have their space, and what lies there stays: backing may write zeros.
+        // Restored extents are already allocated and must keep their contents; allocating may write
+        // zeros.
         let backed = ranges(have.max(self.counted_extents)..have + want);
         self.mem
             .grow(file_bytes(have + want), &backed)
@@ -965,9 +965,8 @@ impl Alloc {
                 self.take_back(extent);
                 continue;
             }
-            // A crash may have left records of an epoch that was never committed here, and no
-            // list of void epochs outlives a sweep of the extents that were. Nor do those count
-            // that an extent had before it was cut off.
+            // Stale records may remain here: from before a truncation, or from an interrupted
+            // checkpoint whose aborted range was cleared by a sweep that did not cover this extent.
             self.wipe_records(extent)?;
             self.extents.push(None);
             self.load(extent as usize)?;
@@ -976,9 +975,8 @@ impl Alloc {
         Ok(())
     }
 
-    /// Adds an extent that was cut off and that a superblock still counts. Its newest records say
-    /// that nothing is in it. They stay: of two copies that were wiped a crash might keep the older
-    /// as it was, which says otherwise.
+    /// Restores a truncated extent that a superblock still includes. Its newest records say that it
+    /// is empty, and must stay: a crash while zeroing both copies could leave only the older one.
     fn take_back(&mut self, extent: u64) {
         let slabs = extent * SLABS_PER_EXTENT..(extent + 1) * SLABS_PER_EXTENT;
         self.free_slabs.extend(slabs);
@@ -988,19 +986,18 @@ impl Alloc {
 
     fn wipe_records(&self, extent: u64) -> Result<()> {
         let (at, len) = (records_at(extent), RECORDS_PER_EXTENT_BYTES as usize);
-        // The committer may still be at the records of an extent cut off in the epoch it commits.
+        // The checkpointer may still be writing the records of an extent truncated in its epoch.
         let _records = self.mem.records.lock();
         if self.mem.bytes(at, len)?.iter().any(|&byte| byte != 0) {
             self.mem.store(at, &vec![0; len])?;
             self.mem.flush(at, len as u64);
-            // The fence before the superblock that counts this extent is another thread's.
+            // Another thread issues the fence before the superblock that includes this extent.
             self.mem.drain();
         }
         Ok(())
     }
 
-    /// Bytes of slabs that blocks of any size can still be put in; as many as there can be while not
-    /// all slabs have been looked at.
+    /// Bytes of slabs available to any size class; `u64::MAX` until all extents are loaded.
     pub fn free_slab_bytes(&self) -> u64 {
         if self.extents_loaded < self.extents() {
             return u64::MAX;
@@ -1008,21 +1005,21 @@ impl Alloc {
         self.slabs_at_hand() * SLAB
     }
 
-    /// Bytes that can still be allocated, at the least: what the pool may grow by and its free
-    /// slabs.
+    /// Capacity minus live, dead and retained bytes.
     pub fn free_bytes(&self) -> u64 {
         let used = self.live_bytes + self.dead_bytes + self.kept_bytes;
         (self.extents_allowed() * EXTENT).saturating_sub(used)
     }
 }
 
-/// Where the bytes of extents lie, and those of their records.
+/// Returns the file ranges of extents and their records.
 fn ranges(extents: std::ops::Range<u64>) -> Vec<(u64, u64)> {
     let of = |extent| [(records_at(extent), RECORDS_PER_EXTENT_BYTES), (extent_at(extent), EXTENT)];
     extents.flat_map(of).collect()
 }
 
-/// Extents added to a pool of `have`: few, for the writer waits while the kernel zeroes them.
+/// Extents to add to a pool of `have` extents. Small, because the writer waits while the kernel
+/// zeroes them.
 fn growth(have: u64) -> u64 {
     (have / 64).clamp(1, 2)
 }

@@ -1,4 +1,5 @@
-//! Slab records on media: reading the copy that counts, writing the one that does not.
+//! Durable slab records. Each has two copies: reads use the current one, and writes go to the
+//! other.
 
 use super::slab_of;
 use crate::error::{Result, StoreError};
@@ -6,37 +7,37 @@ use crate::layout::pool::{CLASS_BYTES, RECORD, SLAB, record, record_at};
 use crate::persist::{Mem, prefetch};
 use std::sync::Arc;
 
-/// Which epochs of slab records were really committed.
+/// The epochs that were checkpointed, and whose slab records are therefore valid.
 ///
-/// Epochs above the root's belong to a commit that a crash interrupted. After the pool has moved
-/// on they would look older than the root, so every such range stays on this list until the
-/// records in it have been wiped.
+/// Epochs above the root's belong to a checkpoint that a crash interrupted. Once the pool advances
+/// they would look older than the root, so each such aborted range stays listed until its records
+/// are zeroed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Committed {
     /// The root's epoch.
     pub epoch: u64,
-    /// Ranges (after, up to and including] in which nothing was committed.
+    /// Aborted ranges (after, up to and including], in which nothing was checkpointed.
     pub voids: Vec<(u64, u64)>,
-    /// The other superblock was damaged: what looks like a damaged record may be what its commit, and
-    /// one that a crash then interrupted, have left.
+    /// The other superblock was corrupt. A record that looks corrupt may then come from its
+    /// checkpoint and a later, interrupted one.
     pub is_fallback: bool,
 }
 
 impl Committed {
-    /// Whether a record of `epoch` counts.
+    /// Whether a record of `epoch` is valid.
     pub fn holds(&self, epoch: u64) -> bool {
         epoch != 0 && epoch <= self.epoch && !is_void(&self.voids, epoch)
     }
 
-    /// The epoch that counts of those which a record bears, 0 if none does.
+    /// The newest valid epoch in a record's stamp, or 0.
     fn newest_of(&self, stamp: [u64; 2]) -> u64 {
         stamp.into_iter().filter(|&epoch| self.holds(epoch)).max().unwrap_or(0)
     }
 
-    /// Whether a crash may have left a record with this stamp beside one whose epoch is `other`.
+    /// Whether a crash can explain this stamp, given that the other copy has epoch `other`.
     ///
-    /// A tear between words leaves two epochs, of which one was never committed; and no commit
-    /// writes over the newer record, so what a tear has left of the epoch before is older.
+    /// A torn write leaves two epochs, one of which was never checkpointed. A checkpoint never
+    /// overwrites the newer copy, so the remaining epoch must be older than `other`.
     fn can_be(&self, stamp: [u64; 2], other: u64) -> bool {
         let [first, again] = stamp;
         let unfinished = |epoch| epoch == 0 || is_void(&self.voids, epoch);
@@ -46,7 +47,7 @@ impl Committed {
     }
 }
 
-/// Whether nothing was committed in `epoch`.
+/// Whether `epoch` is in an aborted range.
 fn is_void(voids: &[(u64, u64)], epoch: u64) -> bool {
     voids.iter().any(|&(after, upto)| epoch > after && epoch <= upto)
 }
@@ -54,12 +55,12 @@ fn is_void(voids: &[(u64, u64)], epoch: u64) -> bool {
 /// Bits of a slab's blocks.
 pub type Bits = Box<[u64]>;
 
-/// What is to be known of a class, so that nobody divides for each block that comes or goes.
+/// Per-class constants, precomputed to avoid a division per block.
 #[derive(Clone, Copy)]
 struct Class {
     bytes: u32,
     capacity: u32,
-    /// 2^32 over `bytes`, rounded up: exact for places within a slab.
+    /// 2^32 / `bytes`, rounded up: exact for offsets within a slab.
     reciprocal: u32,
 }
 
@@ -82,7 +83,7 @@ pub fn capacity(class: u8) -> usize {
     CLASSES[class as usize].capacity as usize
 }
 
-/// Which block of a slab of `class` begins `within` bytes behind its start; None: there begins none.
+/// Index of the block at offset `within` in a slab of `class`, or `None` if no block starts there.
 #[inline]
 pub fn index_of(class: u8, within: u64) -> Option<usize> {
     let Class { bytes, capacity, reciprocal } = *CLASSES.get(class as usize)?;
@@ -96,14 +97,14 @@ pub fn no_bits(class: u8) -> Bits {
     vec![0; capacity(class).div_ceil(64)].into()
 }
 
-/// What the record of a slab says.
+/// A decoded slab record.
 #[derive(Debug, Clone)]
 pub struct Record {
     /// The slab's size class.
     pub class: u8,
     /// Its live blocks.
     pub bits: Bits,
-    /// Which copy said so.
+    /// The copy that it was read from.
     pub copy: u64,
 }
 
@@ -113,12 +114,11 @@ impl AsRef<Record> for Record {
     }
 }
 
-/// How many events ahead what they are about is fetched.
+/// Prefetch distance, in events.
 pub const EVENTS_AHEAD: usize = 12;
 
-/// Starts fetching what the events behind number `number` are about: of one its slab's place among `slabs`, and of one
-/// that comes sooner the slab's bits, or what the medium says of them. Slabs lie scattered, and each would be waited
-/// for.
+/// Prefetches for the events after `number`, in two stages: the entry in `slabs`, then the slab's
+/// bitmap or stored record. Slabs are scattered, so each would be a cache miss.
 #[inline]
 pub fn fetch_ahead<T: AsRef<Record>>(
     mem: &Mem,
@@ -144,18 +144,18 @@ pub fn fetch_ahead<T: AsRef<Record>>(
     }
 }
 
-/// Reads the newest committed record of `slab`; `None` when it was never written.
+/// Reads the newest checkpointed record of `slab`, or `None` if it was never written.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when the copy that says it is the newest committed one is damaged: a
-/// crash cannot have done that, for a commit overwrites the older copy, and with an epoch that
-/// does not count before its superblock is durable.
+/// [`StoreError::Corrupt`] if the newest checkpointed copy is corrupt. A crash cannot cause that: a
+/// checkpoint overwrites the older copy, with an epoch that is invalid until its superblock is
+/// durable.
 pub fn read(mem: &Mem, slab: u64, committed: &Committed) -> Result<Option<Record>> {
     let _records = mem.records.lock();
     read_held(mem, slab, committed)
 }
 
-/// [`read`], while the lock of the records is held.
+/// [`read`], with the records lock already held.
 fn read_held(mem: &Mem, slab: u64, committed: &Committed) -> Result<Option<Record>> {
     let stamps = [stamp(mem, slab, 0)?, stamp(mem, slab, 1)?];
     let newest = stamps.map(|stamp| committed.newest_of(stamp));
@@ -166,8 +166,8 @@ fn read_held(mem: &Mem, slab: u64, committed: &Committed) -> Result<Option<Recor
         }
     }
     if newest == [0, 0] {
-        // A crash leaves at most one copy that was never committed. Two are the epoch of a
-        // superblock that was damaged and the commit after it, and what both wrote over is lost.
+        // A crash leaves at most one uncheckpointed copy. Two mean that a corrupt superblock's
+        // checkpoint and the next one overwrote both, so the valid record is lost.
         if stamps.iter().all(|stamp| *stamp != [0, 0]) {
             let what = "slab records of later epochs than the superblock that is left";
             return Err(StoreError::corrupt(what, record_at(slab, 0)));
@@ -211,7 +211,7 @@ fn crc_of(bytes: &[u8]) -> u32 {
 /// Writes one copy of a slab's record and flushes it.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when the record would lie outside the pool.
+/// [`StoreError::Corrupt`] when the record would be outside the pool.
 pub fn write(
     mem: &Arc<Mem>,
     slab: u64,
@@ -236,14 +236,15 @@ pub fn write(
     Ok(())
 }
 
-/// Wipes copies that an interrupted commit left in `slab`; `true` when there was one.
+/// Zeroes the record copies that an interrupted checkpoint left for `slab`. Returns whether there
+/// were any.
 ///
-/// A record that is damaged is to be found damaged ever after: wiped, it would give way to the copy
-/// beside it, or to none, and what lies in the slab would seem free. `opened_epoch` is the root's that
-/// the pool was opened at: whoever loads slabs in this run takes no later record for committed.
+/// A corrupt record must stay detectably corrupt: if zeroed, the other copy or none would apply,
+/// and the slab's blocks would look free. `opened_epoch` is the root's epoch at open; this
+/// process's allocator treats no later record as checkpointed.
 ///
 /// # Errors
-/// None that is expected.
+/// None expected.
 pub fn wipe_void(
     mem: &Arc<Mem>,
     slab: u64,
@@ -256,17 +257,18 @@ pub fn wipe_void(
     for copy in 0..2 {
         let at = record_at(slab, copy);
         if at + RECORD as u64 > mem.media().len() {
-            // Cut off meanwhile: should the pool grow again, it finds zeros.
+            // Truncated meanwhile; if the pool grows again, it finds zeros.
             continue;
         }
         if stamp(mem, slab, copy)?.into_iter().any(|epoch| is_void(&committed.voids, epoch)) {
-            // Before the first of them is written over.
+            // Evaluate before the first copy is overwritten.
             let is_damaged = *is_damaged.get_or_insert_with(|| {
                 !committed.is_fallback && read_held(mem, slab, committed).is_err()
             });
             let bytes = if is_damaged {
                 let beside = committed.newest_of(stamp(mem, slab, 1 - copy)?);
-                // A slab that this run has written is loaded: only a later one will read its records.
+                // A slab written by this process is already loaded, so only a later process reads
+                // its records.
                 let is_of_this_run = beside >= opened_epoch;
                 condemned(if is_of_this_run { committed.epoch } else { opened_epoch })
             } else {
@@ -280,7 +282,7 @@ pub fn wipe_void(
     Ok(wiped)
 }
 
-/// A record that counts and that nobody can read.
+/// Builds a record with a valid epoch and an invalid checksum.
 fn condemned(epoch: u64) -> [u8; RECORD] {
     let mut bytes = [0; RECORD];
     bytes[record::EPOCH..record::EPOCH + 8].copy_from_slice(&epoch.to_le_bytes());
@@ -290,7 +292,7 @@ fn condemned(epoch: u64) -> [u8; RECORD] {
     bytes
 }
 
-/// The error for a pointer into a place that no block can have.
+/// The error for a pointer to an offset where no block can start.
 pub fn misplaced(offset: u64) -> StoreError {
     StoreError::corrupt("a pointer to where no block begins", offset)
 }

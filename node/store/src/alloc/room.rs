@@ -1,8 +1,8 @@
-//! Whether what is yet to be written will find room, asked before it is agreed on: an operation of
-//! the log that runs out of room in its middle stops its replica.
+//! Checks that writes will fit before they are committed: a log operation that runs out of space
+//! midway stops its replica.
 //!
-//! The answer errs on the safe side. Each size of block may need a slab of its own, so what counts
-//! is free slabs, not free bytes; what has died counts only when its place is free again.
+//! The check is conservative. It counts free slabs rather than bytes, because each size class may
+//! need its own slab, and counts dead blocks only once they are reusable.
 
 use super::{Alloc, LOADS_A_TRY, SLABS_A_CHANGE, Slab, record};
 use crate::error::Result;
@@ -11,22 +11,22 @@ use crate::layout::pool::{
     slots, trie,
 };
 
-/// What operations may take from a pool, at most.
+/// Upper bound on the space that operations need in a pool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Demand {
     /// Bytes of blocks.
     pub bytes: u64,
-    /// The classes that the blocks may be of, a bit each.
+    /// Bitmask of the size classes that the blocks may have.
     classes: u128,
 }
 
 impl Demand {
-    /// So many bytes, in blocks of whatever sizes.
+    /// A demand for `bytes` in blocks of any size.
     pub const fn of_any_size(bytes: u64) -> Demand {
         Demand { bytes, classes: (1 << CLASS_BYTES.len()) - 1 }
     }
 
-    /// So many bytes, in blocks of such lengths; in chunks where those are longer than a block.
+    /// A demand for `bytes` in blocks of these lengths, chunked if longer than a block.
     pub fn of_lengths(bytes: u64, lengths: std::ops::RangeInclusive<u64>) -> Demand {
         let class = |len: u64| CLASS_BY_WORDS[len.min(BLOCK_MAX as u64).div_ceil(8) as usize];
         let (from, to) = (class(*lengths.start()), class(*lengths.end()));
@@ -43,7 +43,7 @@ impl Demand {
         Demand { bytes, classes }
     }
 
-    /// So many bytes, in nodes of trees and tables.
+    /// A demand for `bytes` in tree and table nodes.
     pub const fn of_nodes(bytes: u64) -> Demand {
         Demand { bytes, classes: NODES }
     }
@@ -54,7 +54,7 @@ impl Demand {
         Demand { bytes: u64::from(CLASS_BYTES[class as usize]), classes: 1 << class }
     }
 
-    /// What two need together.
+    /// Combines two demands.
     #[must_use]
     pub fn and(self, other: Demand) -> Demand {
         let bytes = self.bytes.saturating_add(other.bytes);
@@ -62,7 +62,7 @@ impl Demand {
     }
 }
 
-/// The classes of the blocks that lead to keys and members, and of those that are noted as dropped.
+/// Size classes of the nodes on the path to keys and members, and of dropped-tree records.
 const NODES: u128 = {
     let lengths = [
         root::LEN,
@@ -86,25 +86,25 @@ const NODES: u128 = {
     classes
 };
 
-/// What must be left over.
+/// The reserve that must remain free after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Spare {
-    /// Nothing: for what frees a whole database or a snapshot, and takes next to nothing.
+    /// None: for dropping a whole database or a snapshot, which allocates almost nothing.
     None,
-    /// Enough to drop a snapshot, if there are any: for what frees.
+    /// Enough to drop a snapshot, if there are any: for deletes.
     Snapshots,
     /// Enough for one change of any kind.
     AChange,
-    /// That, and enough to free something under copy-on-write.
+    /// Enough for one change, plus a copy-on-write delete.
     Deletes,
 }
 
 /// Slabs kept for deletes beyond those that a change may need.
 const SLABS_FOR_DELETES: u64 = 8;
-/// Slabs kept for the dropping of snapshots while there are any, beyond all others: under them a
-/// delete may take room for good, and only that gives it back.
+/// Additional slabs reserved for dropping snapshots while any exist. Under a snapshot, a delete may
+/// consume space that only dropping the snapshot releases.
 pub(crate) const SLABS_FOR_SNAPSHOTS: u64 = 12;
-/// Extents up to which it is worth to look how much room the slabs of each class have.
+/// Maximum pool size, in extents, for which free space is counted per class.
 const EXTENTS_LOOKED_AT: u64 = 512;
 
 impl Spare {
@@ -117,26 +117,26 @@ impl Spare {
     }
 }
 
-/// What there is room for at one moment.
+/// The free space at one point in time.
 #[derive(Debug, Clone)]
 pub struct RoomLeft {
-    /// Slabs that blocks of any size can be put in.
+    /// Slabs available to any size class.
     slabs: u64,
-    /// What the slabs of each class have room for beside those.
+    /// Free bytes in the partial slabs of each class.
     by_class: [u64; CLASS_BYTES.len()],
     /// Slabs of an empty pool.
     slabs_ever: u64,
-    /// Slabs that are left to the dropping of snapshots.
+    /// Slabs reserved for dropping snapshots.
     held: u64,
 }
 
 impl RoomLeft {
-    /// Whether `demand` finds room, and what is `spare` is left then.
+    /// Whether `demand` fits and leaves the `spare` reserve.
     pub fn takes(&self, demand: &Demand, spare: Spare) -> bool {
         self.short_bytes(demand, spare) == 0
     }
 
-    /// What is missing for `demand`, in bytes of slabs.
+    /// The shortfall for `demand`, in bytes of slabs.
     pub fn short_bytes(&self, demand: &Demand, spare: Spare) -> u64 {
         if self.slabs >= most_slabs(demand, spare, self.held) {
             return 0;
@@ -148,13 +148,14 @@ impl RoomLeft {
         slabs.saturating_sub(self.slabs) * SLAB
     }
 
-    /// Whether it would find room in an empty pool.
+    /// Whether `demand` would fit in an empty pool.
     pub fn ever_takes(&self, demand: &Demand, spare: Spare) -> bool {
         self.slabs_ever >= most_slabs(demand, spare, self.held)
     }
 }
 
-/// Slabs for `demand`, were its blocks of one size, beside those `held` for snapshots.
+/// Slabs needed for `demand` if all its blocks have one size, plus the reserves (`held` is for
+/// snapshots).
 fn least_slabs(demand: &Demand, spare: Spare, held: u64) -> u64 {
     // A slab's end is lost when its blocks do not divide it.
     let slabs = demand.bytes.div_ceil(SLAB);
@@ -162,31 +163,31 @@ fn least_slabs(demand: &Demand, spare: Spare, held: u64) -> u64 {
     spare.slabs() + held + slabs + slabs / 16
 }
 
-/// Slabs for it, if no slab in use has room.
+/// Slabs needed for `demand` if no partial slab has space.
 fn most_slabs(demand: &Demand, spare: Spare, held: u64) -> u64 {
     least_slabs(demand, spare, held) + u64::from(demand.classes.count_ones())
 }
 
 impl Alloc {
-    /// Slabs that blocks of any size can be put in for sure: free ones of the extents that were
-    /// looked at, and those that the file may grow by.
+    /// Slabs known to be available to any size class: free slabs in loaded extents, plus allowed
+    /// growth.
     pub(crate) fn slabs_at_hand(&self) -> u64 {
         self.slabs_to_grow_by() + self.free_slabs.len() as u64
     }
 
-    /// Whether `demand` finds room in free slabs alone, and what is `spare` is left then.
+    /// Whether `demand` fits in free slabs alone and leaves the `spare` reserve.
     #[inline]
     pub(crate) fn has_plenty(&self, demand: &Demand, spare: Spare) -> bool {
         self.slabs_at_hand() >= most_slabs(demand, spare, self.held_slabs)
     }
 
-    /// The room in free slabs alone. That is known without a look at the others.
+    /// The space in free slabs alone, which needs no scan.
     pub(crate) fn room_at_hand(&self) -> RoomLeft {
         let (by_class, slabs_ever) = ([0; _], self.extents_allowed() * SLABS_PER_EXTENT);
         RoomLeft { slabs: self.slabs_at_hand(), by_class, slabs_ever, held: self.held_slabs }
     }
 
-    /// What there is room for. In a large pool what the slabs in use have room for is left out.
+    /// Returns the free space. In a large pool, partial slabs are not counted.
     pub(crate) fn room_left(&self) -> RoomLeft {
         let mut room = self.room_at_hand();
         if self.extents() <= EXTENTS_LOOKED_AT {
@@ -199,7 +200,7 @@ impl Alloc {
         room
     }
 
-    /// Whether there are places for `count` more blocks of `len` bytes in slabs of their class.
+    /// Whether `count` more blocks of `len` bytes fit in existing slabs of their class.
     pub(crate) fn has_places(&self, len: usize, count: usize) -> bool {
         let class = Self::class_of(len);
         let of_class = &self.classes[class];
@@ -219,11 +220,10 @@ impl Alloc {
         false
     }
 
-    /// Has so many slabs at hand if there are, by looking at some extents that were not looked at
-    /// yet; says whether it has.
+    /// Loads a few more extents if needed, and returns whether `slabs` slabs are available.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged.
+    /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt.
     pub(crate) fn has_slabs(&mut self, slabs: u64) -> Result<bool> {
         for _ in 0..LOADS_A_TRY {
             if self.slabs_at_hand() >= slabs || !self.load_next()? {
@@ -233,11 +233,10 @@ impl Alloc {
         Ok(self.slabs_at_hand() >= slabs)
     }
 
-    /// Has what lies in extents that were not looked at yet counted among the slabs at hand, until
-    /// `demand` finds room or all are known; says whether it does.
+    /// Loads extents until `demand` fits or all are loaded. Returns whether it fits.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged.
+    /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt.
     pub(crate) fn look_for_room(
         &mut self,
         demand: &Demand,
@@ -246,8 +245,8 @@ impl Alloc {
     ) -> Result<bool> {
         while !self.has_plenty(demand, spare) {
             if !self.load_next()? {
-                // A pool that has outgrown its limit comes back only by deletes, and these need room first.
-                // A lowered limit may also allow exactly the extents that the content fills.
+                // Only deletes bring a pool back under its limit, and they need space first. A
+                // lowered limit may also allow exactly the extents that the content fills.
                 let has_outgrown = is_over_limit || self.extents() > self.extents_allowed();
                 if has_outgrown && self.is_stuck_full() {
                     self.lend_extent();
@@ -259,7 +258,7 @@ impl Alloc {
     }
 }
 
-/// The class of a slab, and what can be put in it still.
+/// Returns a slab's class and free bytes, if it accepts allocations.
 fn open_room(slab: &Slab) -> Option<(usize, u64)> {
     let class = (!slab.leaving).then(|| CLASS_BYTES.get(slab.class as usize)).flatten()?;
     let free = record::capacity(slab.class) - slab.used as usize;

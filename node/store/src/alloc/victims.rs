@@ -1,13 +1,12 @@
-//! Which slabs are emptied so that the rest is fuller and the file shorter.
+//! Selects victim slabs for compaction.
 //!
-//! A survey counts how full the slabs of each class are, some extents at a time; from that a choice
-//! is made: the emptiest slabs, as many as it takes, and all that lie behind the place where the
-//! file could end. What is chosen takes no more blocks. Nothing here moves any.
+//! A survey builds a per-class occupancy histogram, a few extents at a time. The victims are then
+//! the emptiest slabs, as many as needed, plus all slabs past the point where the file could be
+//! truncated. Victims take no new allocations. This module moves no blocks.
 //!
-//! What is moved out of the emptiest finds its places in those that stay: where slabs are all about
-//! as full as each other, some of them stay for that. New slabs would gain no more, and a slab is
-//! free again only when its last block has left: a pass that needs new ones runs out of them half
-//! way where it matters, in a pool that is full.
+//! Moved blocks go into the surviving slabs, so if occupancy is uniform some slabs are kept as
+//! targets. Using new slabs would gain no more, and since a slab is freed only when its last block
+//! moves, such a pass would run out of slabs halfway in a full pool.
 
 use super::{Alloc, NO_CLASS, SLABS_A_CHANGE, Slab, record, slab_at, slab_of};
 use crate::error::Result;
@@ -15,14 +14,14 @@ use crate::layout::pool::{
     BIRTH_MASK, CLASS_BYTES, EXTENT, RECORDS_PER_EXTENT_BYTES, SLAB, SLABS_PER_EXTENT, kind,
 };
 
-/// Degrees of fullness that are told apart.
+/// Number of occupancy buckets.
 const DEGREES: usize = 32;
-/// Slabs that a few deletes may begin: one of each size of node, and what these come to.
+/// New slabs that a few deletes may need: one per node size, plus their total bytes.
 const SLABS_A_DELETE: u64 = 14;
-/// Blocks whose births are looked at between two looks at the clock.
+/// Birth epochs read per survey step, between clock checks.
 const BIRTHS_AT_ONCE: u64 = 256;
 
-/// Slabs of one class that are about as full as each other.
+/// Totals for the slabs in one occupancy bucket of one class.
 #[derive(Clone, Copy, Default)]
 struct Tally {
     slabs: u64,
@@ -30,18 +29,18 @@ struct Tally {
     room: u64,
 }
 
-/// How full the slabs are.
+/// Slab occupancy statistics.
 pub(crate) struct Survey {
     /// The next extent to look at.
     next: u64,
     /// By class and fullness; those that cannot be emptied count as full.
     tallies: Vec<[Tally; DEGREES]>,
-    /// What those have room for, by class.
+    /// Free blocks in unmovable slabs, by class.
     stuck_room: Vec<u64>,
     slabs: u64,
     /// Slabs that hold something, by extent.
     in_use: Vec<u8>,
-    /// The last extent with a slab that cannot be emptied, and one.
+    /// One past the last extent with an unmovable slab.
     stuck_upto: u64,
 }
 
@@ -58,22 +57,22 @@ impl Default for Survey {
     }
 }
 
-/// Which slabs are to be emptied.
+/// The selection of victim slabs.
 pub(crate) struct Choice {
-    /// Up to which fullness, by class; none at 0.
+    /// Per class, slabs in occupancy buckets below this are victims.
     below: Vec<usize>,
-    /// How many of the fullest of those stay, by class.
+    /// Per class, how many slabs of the fullest such bucket are kept.
     stay: Vec<u64>,
-    /// All from this extent on.
+    /// All slabs from this extent on are victims.
     cut: u64,
 }
 
-/// What cannot be moved.
+/// Describes the blocks that cannot be moved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stuck {
-    /// What was born up to this epoch a snapshot sees: it would only be there twice.
+    /// Blocks born up to this epoch are visible to a snapshot, so moving would only duplicate them.
     pub(crate) upto: u64,
-    /// Whether there are snapshots, or what is left of them.
+    /// Whether any snapshots or snapshot garbage exist.
     pub(crate) any: bool,
 }
 
@@ -81,7 +80,7 @@ fn degree(slab: &Slab) -> usize {
     (usize::from(slab.used) * DEGREES / record::capacity(slab.class)).min(DEGREES - 1)
 }
 
-/// The places of a slab that are taken, by dead blocks too.
+/// Offsets of a slab's allocated blocks, including dead ones.
 fn blocks(number: u64, slab: &Slab) -> impl Iterator<Item = u64> {
     let bytes = u64::from(CLASS_BYTES[slab.class as usize]);
     let taken =
@@ -96,12 +95,12 @@ impl Choice {
         Choice { below: vec![DEGREES; classes], stay: vec![0; classes], cut: u64::MAX }
     }
 
-    /// Whether blocks of a pool of so many extents are to go into free slabs.
+    /// Whether blocks will move into free slabs, in a pool of this size.
     pub(crate) fn needs_slabs(&self, extents: u64) -> bool {
         self.cut < extents
     }
 
-    /// Whether the next of the slabs, from the first extent on, is chosen.
+    /// Whether this slab is a victim. Call for each slab in order.
     fn takes(&mut self, slab: &Slab, extent: u64) -> bool {
         let (class, fullest) = (slab.class as usize, degree(slab) + 1);
         let stays = fullest == self.below[class] && self.stay[class] > 0;
@@ -125,8 +124,8 @@ impl Survey {
         tally.room += room;
     }
 
-    /// Of the slabs of a class below `limit`: how many there are, and how many have to stay so that
-    /// the blocks of the others find a place.
+    /// Returns the number of a class's slabs below bucket `limit`, and how many must be kept to
+    /// receive the others' blocks.
     fn emptied(&self, class: usize, limit: usize) -> (u64, u64) {
         let sum = |tallies: &[Tally]| {
             tallies.iter().fold(Tally::default(), |sum, more| Tally {
@@ -138,19 +137,18 @@ impl Survey {
         let (emptied, rest) = self.tallies[class].split_at(limit);
         let (emptied, rest) = (sum(emptied), sum(rest));
         let homeless = emptied.blocks.saturating_sub(rest.room + self.stuck_room[class]);
-        // One that stays takes its own blocks off them and has room for others: a slab's worth.
+        // Each kept slab absorbs a full slab of blocks: its own, plus its free space.
         let stay = homeless.div_ceil(record::capacity(class as u8) as u64);
         (emptied.slabs, stay.min(emptied.slabs))
     }
 
-    /// The best limit of a class that is not above `most`, how many below it stay, and how many are
-    /// gained.
+    /// Finds the bucket limit up to `most` that frees the most slabs of a class.
     fn best(&self, class: usize, most: usize) -> Best {
         let all = (1..=most).map(|limit| {
             let (slabs, stay) = self.emptied(class, limit);
             Best { limit, stay, gain: slabs - stay }
         });
-        // Of equals the lowest: it moves least, and those that stay are all of its last degree.
+        // Ties go to the lowest limit: it moves least, and all kept slabs are in its last bucket.
         all.fold(Best::default(), |best, next| if next.gain > best.gain { next } else { best })
     }
 
@@ -167,8 +165,8 @@ impl Survey {
         chosen
     }
 
-    /// The first extent that what lies behind it may leave, not before `fit`: the slabs before it
-    /// have room for that, and `spare` slabs are left.
+    /// The lowest truncation point, at least `fit`, such that the slabs past it fit before it with
+    /// `spare` slabs left.
     fn cut(&self, fit: u64, extents: u64, spare: u64) -> u64 {
         let in_use = |extent: u64| {
             let counted = self.in_use.get(extent as usize);
@@ -188,7 +186,7 @@ impl Survey {
     }
 }
 
-/// What is best emptied of a class.
+/// The best victim selection for one class.
 #[derive(Clone, Copy, Default)]
 struct Best {
     limit: usize,
@@ -201,7 +199,7 @@ fn gain(chosen: &[Best]) -> u64 {
 }
 
 impl Alloc {
-    /// Whether the block's slab is being emptied.
+    /// Whether the block's slab is being compacted.
     #[inline]
     pub(crate) fn is_leaving(&self, block: u64) -> bool {
         self.slabs_leaving > 0 && self.is_in_leaving(block)
@@ -214,28 +212,28 @@ impl Alloc {
         extent.is_some_and(|slabs| slabs[(slab % SLABS_PER_EXTENT) as usize].leaving)
     }
 
-    /// Whether slabs are being emptied.
+    /// Whether any slab is being compacted.
     pub(crate) fn has_leaving(&self) -> bool {
         self.slabs_leaving > 0
     }
 
-    /// How many those are.
+    /// Number of slabs being compacted.
     pub(crate) fn slabs_leaving(&self) -> u64 {
         self.slabs_leaving
     }
 
-    /// The blocks of a slab, if it is one of them.
+    /// Returns a slab's blocks if it is being compacted.
     pub(crate) fn blocks_if_leaving(&self, slab: u64) -> Vec<u64> {
         let state = self.loaded_slab(slab_at(slab)).filter(|state| state.leaving);
         state.map_or(Vec::new(), |state| blocks(slab, state).collect())
     }
 
-    /// Slabs that may be part empty because blocks of their class are being put there.
+    /// Number of slabs currently receiving allocations, which may be partly empty.
     pub(crate) fn slabs_being_filled(&self) -> u64 {
         self.classes.iter().filter(|class| class.current.is_some()).count() as u64
     }
 
-    /// Whether there is so little room for new slabs that it should be left to writers.
+    /// Whether free slabs are so low that they should be left to writers.
     pub(crate) fn is_scarce(&self) -> bool {
         self.free_slab_bytes() < self.scarce_slabs() * SLAB
     }
@@ -244,32 +242,32 @@ impl Alloc {
         2 * SLABS_A_CHANGE as u64 + self.promised_bytes.div_ceil(SLAB)
     }
 
-    /// Whether there is room for deletes beside what is kept for the dropping of snapshots.
+    /// Whether deletes have space, beyond the reserve for dropping snapshots.
     pub(crate) fn has_slabs_for_deletes(&self) -> bool {
         self.slabs_at_hand() >= SLABS_A_DELETE + self.held_slabs
     }
 
-    /// Extents that the limit allows, and the medium has addresses for; while it has no room for more,
-    /// those that are there.
+    /// Extents that the limit and the address range allow. While the storage is full, at most the
+    /// current number.
     pub(crate) fn extents_allowed(&self) -> u64 {
         let most = self.extents_in_limit();
         if self.medium.refuses() { most.min(self.extents()) } else { most }
     }
 
-    /// The same, whatever the medium has room for.
+    /// Extents that the limit and the address range allow, regardless of free storage.
     pub(crate) fn extents_in_limit(&self) -> u64 {
         (self.capacity_bytes / (EXTENT + RECORDS_PER_EXTENT_BYTES)).min(self.extents_mapped_at_most)
     }
 
-    /// Extents that so many slabs should fill, with room for what changes meanwhile.
+    /// Target extent count for `slabs` slabs, with headroom for concurrent changes.
     pub(crate) fn extents_for(slabs: u64) -> u64 {
         (slabs + slabs / 16).div_ceil(SLABS_PER_EXTENT) + 1
     }
 
-    /// Counts the slabs of the next extents; says whether there are more.
+    /// Surveys the next few extents. Returns whether more remain.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged; it counts as full.
+    /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt; it counts as full.
     pub(crate) fn survey(&mut self, survey: &mut Survey, stuck: Stuck) -> Result<bool> {
         let mut births = BIRTHS_AT_ONCE;
         for _ in 0..64 {
@@ -334,31 +332,31 @@ impl Alloc {
         Ok(false)
     }
 
-    /// Chooses what to empty, so that the slabs come to `wanted_slabs` at most, or to as few as
-    /// can be, and the file could end soon behind them. `None` when nothing would be gained.
+    /// Selects victims to reduce the slab count to `wanted_slabs`, or as far as possible, and to
+    /// shorten the file. Returns `None` if there is no gain.
     pub(crate) fn choose(&self, survey: &Survey, wanted_slabs: u64) -> Option<Choice> {
         let chosen = survey.emptiest(survey.slabs.saturating_sub(wanted_slabs));
         let (gained, extents) = (gain(&chosen), self.extents());
         let slabs = survey.slabs - gained;
-        // A full pool comes back to its limit, although it has little room to spare there.
+        // Shrink a full pool back to its limit, even if that leaves little headroom.
         let most =
             self.extents_allowed().max((slabs + self.scarce_slabs()).div_ceil(SLABS_PER_EXTENT));
         let fit = Alloc::extents_for(slabs).min(most).max(survey.stuck_upto);
         let shorter = self.is_long(fit) || extents > self.extents_allowed();
         let cut = if shorter { survey.cut(fit, extents, self.scarce_slabs()) } else { extents };
-        // Extents that the pool grows by meanwhile are not meant.
+        // Exclude extents added in the meantime.
         let cut = if cut < extents { cut } else { u64::MAX };
         let (below, stay) = chosen.iter().map(|best| (best.limit, best.stay)).unzip();
         (gained > 0 || cut < extents).then_some(Choice { below, stay, cut })
     }
 
-    /// Whether the file is so much longer than `extents` that it is worth to make it shorter.
+    /// Whether the file exceeds `extents` by enough to be worth truncating.
     pub(crate) fn is_long(&self, extents: u64) -> bool {
         self.extents() > extents + 1 + extents / 8
     }
 
-    /// Lets go of the free extents at the end, when there are so many that it is worth to make the
-    /// file shorter, or more than the limit allows; says whether there were any.
+    /// Drops free extents at the end if truncation is worthwhile or the pool exceeds its limit.
+    /// Returns whether any were dropped.
     pub(crate) fn cut_tail(&mut self) -> bool {
         let fit = Alloc::extents_for(self.usage().used_bytes.div_ceil(SLAB));
         if !self.is_long(fit) && self.extents() <= self.extents_allowed() {
@@ -393,7 +391,7 @@ impl Alloc {
         self.unloaded = self.unloaded.min(self.extents.len());
     }
 
-    /// Closes the slabs of an extent that are chosen; to be called for one after another.
+    /// Marks an extent's victim slabs. Call for each extent in order.
     pub(crate) fn close(&mut self, choice: &mut Choice, extent: u64) {
         if extent >= self.extents() || self.extents[extent as usize].is_none() {
             return;
@@ -422,8 +420,7 @@ impl Alloc {
         }
     }
 
-    /// Lets the slabs of an extent be used again that were to be emptied and are not empty; returns
-    /// how many there are.
+    /// Reopens an extent's remaining victim slabs for allocation. Returns their number.
     pub(crate) fn reopen(&mut self, extent: u64) -> u64 {
         if extent >= self.extents() || self.extents[extent as usize].is_none() {
             return 0;
@@ -454,8 +451,8 @@ mod tests {
     use crate::heap::testing::heap;
     use crate::layout::pool::kind;
 
-    /// A lower limit lets a pool keep what it has, and some extents to move in. Writers may take those
-    /// before evacuation has its turn; without a slab to begin with it would never give anything back.
+    /// After the limit is lowered, a pool keeps its extents plus some headroom. Writers may use
+    /// that up before compaction runs, and compaction needs a slab to start.
     #[test]
     fn evacuation_can_begin_though_a_lower_limit_left_no_room_to_move_in() {
         let mut heap = heap();

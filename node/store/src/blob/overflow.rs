@@ -1,7 +1,7 @@
-//! Keys that do not fit in their blob: they lie in chunks below a tree, as long values do.
+//! Overflow keys: keys too long for their blob, stored in chunks under a tree like large values.
 //!
-//! The blob has their length, their tree and their keyed hash, so that a trie finds its way without
-//! reading them. What is short never comes here.
+//! The blob holds the key's length, tree and keyed hash, so the trie can be traversed without
+//! reading the key.
 
 use super::{Chunks, Record, blob, in_blob};
 use crate::btree::chunk_len;
@@ -22,14 +22,14 @@ pub(super) enum Name<'a> {
     Overflowing(&'a Mem),
 }
 
-// Records of short keys are no larger for it.
+// Overflow support does not enlarge records of short keys.
 const _: () = assert!(size_of::<Name<'_>>() == size_of::<&[u8]>());
 
 impl<'a> Record<'a> {
-    /// The key: borrowed from the pool, but for one that lies there in chunks.
+    /// Returns the key, borrowed from the pool unless it is chunked.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when one of those is not what it should be.
+    /// [`StoreError::Corrupt`] if a chunk is corrupt.
     #[inline]
     pub fn key(&self) -> Result<Cow<'a, [u8]>> {
         match self.name {
@@ -44,7 +44,7 @@ impl<'a> Record<'a> {
         match self.name {
             Name::Inline(key) => key.len(),
             Name::Overflowing(mem) => {
-                // It stands before all fields for trees, and was read with the record.
+                // The length precedes the tree fields, and was validated when the record was read.
                 mem.word(self.fields_at() - 8).map_or(0, |len| len as usize)
             }
         }
@@ -59,7 +59,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// How the record's key stands to `key`, by their bytes.
+    /// Compares the record's key with `key` bytewise.
     ///
     /// # Errors
     /// As [`Record::key`].
@@ -79,7 +79,7 @@ impl<'a> Record<'a> {
         Ok(self.key_len() == key.len() && self.compare_key(key)?.is_eq())
     }
 
-    /// The tree of the key's chunks; 0 when it lies in the blob.
+    /// The tree of the key's chunks, or 0 for an inline key.
     pub(crate) fn key_tree(&self) -> Offset {
         match self.name {
             Name::Inline(_) => 0,
@@ -87,12 +87,12 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Holds the root of the key's tree, where the key lies in chunks.
+    /// The cell that holds the root of an overflow key's tree.
     pub(crate) fn key_cell(&self) -> Cell {
         Cell { at: self.overflow_at() }
     }
 
-    /// Where the fields begin that stand in the place of such a key.
+    /// Offset of the fields that replace an overflow key in its blob.
     fn overflow_at(&self) -> Offset {
         self.fields_at() + self.nested_fields() as u64
     }
@@ -118,7 +118,7 @@ impl<'a> Record<'a> {
         Ok(stands.then(if rest.is_empty() { Ordering::Equal } else { Ordering::Less }))
     }
 
-    /// Shows `each` the key's chunks in order until it says `false`. Unlike a value, a key has no
+    /// Visits the key's chunks in order until `each` returns `false`. Unlike a value, a key has no
     /// holes.
     fn each_piece(&self, mem: &'a Mem, each: &mut dyn FnMut(&'a [u8]) -> bool) -> Result<()> {
         let (mut seen, mut go_on) = (0, true);
@@ -138,7 +138,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// What the chunks of a key count as; nothing where it lies in its blob.
+/// Accounted size of a key's chunks; 0 for an inline key.
 #[inline]
 pub(super) fn overflow_bytes(key_len: usize) -> u64 {
     if in_blob(key_len) == key_len { 0 } else { super::chunks_bytes(key_len as u64) }

@@ -1,14 +1,14 @@
-//! The counted B+tree: entries of `K` key words and `V` value words in nodes of 512 bytes.
+//! A counted B+tree: entries of `K` key words and `V` value words, in nodes of 512 bytes.
 //!
-//! An inner node's entries are the first key below a child, the child's offset, and what the
-//! child's entries weigh, so that ranks cost one path. Nodes are full at a fixed number of entries
-//! and join their neighbour when both fit in three quarters of one.
+//! An inner entry holds a child's first key, offset and total weight, so a rank query costs one
+//! path. Nodes have a fixed capacity, and merge with a sibling when both fit in three quarters of a
+//! node.
 //!
-//! It serves three kinds of trees. In most, keys are compared word by word. In others a key is
-//! compared with a [`Probe`] that may read what the key points to: hence an inner node's keys are
-//! always those of entries that are there, and a removal renews them on its way up. With `K` = 0
-//! it is a *sequence*: an entry's place is all the key it has, and it weighs what the tag of its
-//! first value word says; in the others every entry weighs 1.
+//! There are three variants. Most trees compare keys word by word. Others use a [`Probe`], which
+//! may dereference the key; so inner keys must always belong to existing entries, and a removal
+//! refreshes them on its way up. With `K` = 0 the tree is a *sequence*: entries are addressed by
+//! position, and an entry's weight is the tag of its first value word. Otherwise every entry has
+//! weight 1.
 
 mod walk;
 mod way;
@@ -29,21 +29,21 @@ use crate::persist::Mem;
 use std::array;
 use way::Way;
 
-/// Levels that no tree of 2^48 entries needs.
+/// Depth limit, more than a tree of 2^48 entries needs.
 const LEVELS_MAX: usize = 24;
 
 /// A B+tree with keys of `K` words and values of `V`.
 pub struct Btree<const K: usize, const V: usize>;
 
-/// What a walk does with an entry; `false` ends it.
+/// Callback for each entry; `false` stops the walk.
 pub type Visit<'a, const K: usize, const V: usize> =
     dyn FnMut(&[u64; K], &[u64; V]) -> Result<bool> + 'a;
 
-/// What a walk by rank does with an entry and the rank it begins at; `false` ends it.
+/// Callback for each entry and its starting rank; `false` stops the walk.
 pub type VisitRanked<'a, const K: usize, const V: usize> =
     dyn FnMut(&[u64; K], &[u64; V], u64) -> Result<bool> + 'a;
 
-/// An entry, and how far into it a rank lies: 0 but in sequences.
+/// An entry and a rank's offset within it, which is 0 except in sequences.
 pub type Selected<const K: usize, const V: usize> = ([u64; K], [u64; V], u64);
 
 /// A node while it is being read or changed.
@@ -54,7 +54,7 @@ struct Node {
     count: usize,
 }
 
-/// What a walk finds instead of a node when a tree's pointers go in a circle.
+/// The error for a pointer cycle.
 fn too_deep(at: Offset) -> StoreError {
     StoreError::corrupt("a tree deeper than any can be", at & OFFSET_MASK)
 }
@@ -115,15 +115,15 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(mem.word(Self::word(node, index, K))? & OFFSET_MASK)
     }
 
-    /// The words of a node's entries. Whoever looks at several of them takes them so: they are checked once.
+    /// Returns the words of all of a node's entries, with a single bounds check.
     #[inline]
     fn words<'m>(mem: &'m Mem, node: &Node) -> Result<&'m [[u8; 8]]> {
         let len = node.count * Self::width(node.leaf) * 8;
         Ok(mem.bytes(Self::word(node, 0, 0), len)?.as_chunks().0)
     }
 
-    /// Which of an entry's words holds its weight, and above how many other bits. Entries of a leaf that have keys
-    /// hold none: each of them weighs 1.
+    /// Returns the word index and bit shift of an entry's weight. Keyed leaf entries store none;
+    /// their weight is 1.
     #[inline]
     fn weight_word(leaf: bool) -> (usize, u32) {
         if leaf { (0, OFFSET_BITS) } else { (K + 1, 0) }
@@ -137,8 +137,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(entries.map(move |entry| u64::from_le_bytes(entry[word]) >> bits))
     }
 
-    /// The entry of a node that `rank` lies in, which becomes how far into it. With `ends` a rank at which an entry
-    /// ends counts as lying in it. The number of entries when they end before.
+    /// Returns the index of the entry that contains `rank`, or the entry count if none does, and
+    /// reduces `rank` to the offset within it. With `ends`, an entry also contains its end rank.
     fn at_rank(mem: &Mem, node: &Node, rank: &mut u64, ends: bool) -> Result<usize> {
         if node.leaf && K > 0 {
             let index = rank.saturating_sub(ends.into()).min(node.count as u64);
@@ -154,12 +154,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(node.count)
     }
 
-    /// The same for the child of an inner node to go on in: a rank behind the end is looked for in the last.
+    /// Like `at_rank` for an inner node, but a rank past the end maps to the last child.
     fn child_at_rank(mem: &Mem, node: &Node, rank: &mut u64, ends: bool) -> Result<usize> {
         Self::at_rank(mem, &Node { count: node.count - 1, ..*node }, rank, ends)
     }
 
-    /// What an entry, of a leaf or of an inner node, weighs.
+    /// Weight of a leaf or inner entry.
     #[inline]
     fn weight(mem: &Mem, node: &Node, index: usize) -> Result<u64> {
         if node.leaf && K > 0 {
@@ -169,7 +169,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(mem.word(Self::word(node, index, word))? >> bits)
     }
 
-    /// What all entries of `node` weigh.
+    /// Total weight of a node's entries.
     fn total(mem: &Mem, node: &Node) -> Result<u64> {
         if node.leaf && K > 0 {
             return Ok(node.count as u64);
@@ -177,7 +177,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(Self::weights(mem, node)?.fold(0, u64::wrapping_add))
     }
 
-    /// First index whose key is not below what is sought, and whether it is just that.
+    /// Returns the first index whose key is not below the probe, and whether it is equal.
     fn lower_bound<P: Probe<K>>(mem: &Mem, node: &Node, probe: &P) -> Result<(usize, bool)> {
         let (words, width) = (Self::words(mem, node)?, Self::width(node.leaf));
         let (mut low, mut high, mut exact) = (0, node.count, false);
@@ -194,7 +194,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok((low, exact))
     }
 
-    /// The child to go to for what is sought: the last whose first key is not above it.
+    /// Returns the last child whose first key is not above the probe.
     fn child_for<P: Probe<K>>(mem: &Mem, node: &Node, probe: &P) -> Result<usize> {
         let (at, exact) = Self::lower_bound(mem, node, probe)?;
         Ok(if exact { at } else { at.saturating_sub(1) })
@@ -203,12 +203,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// The value of `key` below `root` (0: an empty tree).
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a node on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a node on the path is corrupt.
     pub fn get(mem: &Mem, root: Offset, key: &[u64; K]) -> Result<Option<[u64; V]>> {
         Ok(Self::find(mem, root, &mut way::ByKey(key))?.map(|(_, value)| value))
     }
 
-    /// The entry that `probe` seeks.
+    /// Returns the entry that matches `probe`.
     ///
     /// # Errors
     /// As [`Btree::get`].
@@ -220,7 +220,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::find(mem, root, &mut way::ByKey(probe))
     }
 
-    /// The entry that `rank` lies in, and how far into it.
+    /// Returns the entry that contains `rank`, and the offset within it.
     ///
     /// # Errors
     /// As [`Btree::get`].
@@ -256,7 +256,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// As [`Btree::get`].
     pub fn seek(mem: &Mem, root: Offset, key: &[u64; K]) -> Result<Option<([u64; K], [u64; V])>> {
         let mut at = root & OFFSET_MASK;
-        // The neighbour to the right at the lowest level that has one: where to go on when the
+        // The right sibling at the lowest level that has one. The search continues there if the
         // leaf ends before `key`.
         let mut right = 0;
         for _ in 0..LEVELS_MAX {
@@ -281,7 +281,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Err(too_deep(root))
     }
 
-    /// What the entries of the tree weigh: their number, but in sequences.
+    /// Total weight of the tree: the number of entries, except in sequences.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the root is not a tree node.
@@ -292,7 +292,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// Entries below what is sought.
+    /// Counts the entries below the probe.
     ///
     /// # Errors
     /// As [`Btree::get`].
@@ -300,7 +300,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(Self::place(mem, root, probe)?.0)
     }
 
-    /// Entries below what is sought, if that is there.
+    /// Returns the rank of the entry that matches the probe, if any.
     ///
     /// # Errors
     /// As [`Btree::get`].

@@ -1,4 +1,4 @@
-//! Trees against std's maps and vectors, with epochs that change in between.
+//! Compares trees with std's maps and vectors, across epoch changes.
 
 use super::*;
 use crate::heap::testing::{Rng, heap, seeds};
@@ -76,8 +76,8 @@ impl Probe<1> for ByNumber {
     }
 }
 
-/// What a removed key pointed to is overwritten at once: a tree that still compared with it, or
-/// kept it in an inner node, would go astray.
+/// A removed key's target is overwritten immediately, to catch a tree that still compares with it
+/// or keeps it in an inner node.
 #[test]
 fn keys_behind_pointers_are_forgotten_with_their_entries() {
     type Tree = Btree<1, 0>;
@@ -136,7 +136,7 @@ fn keys_behind_pointers_are_forgotten_with_their_entries() {
     }
 }
 
-/// The entry of a vector that `rank` lies in, and how far into it.
+/// Returns the model entry that contains `rank`, and the offset within it.
 fn entry_at(model: &[u64], mut rank: u64) -> Option<(usize, u64)> {
     for (index, &entry) in model.iter().enumerate() {
         if rank < entry >> OFFSET_BITS {

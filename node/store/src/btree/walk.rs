@@ -7,18 +7,18 @@ use crate::heap::Offset;
 use crate::layout::pool::OFFSET_MASK;
 use crate::persist::Mem;
 
-/// How many entries ahead of itself a walk fetches what they point to.
+/// Prefetch distance, in entries.
 const AHEAD: usize = 8;
 
-/// In what order two keys stand; what they point to may be read.
+/// Key comparator, which may dereference the keys.
 pub type InOrder<'a, const K: usize> =
     dyn Fn(&Mem, &[u64; K], &[u64; K]) -> Result<std::cmp::Ordering> + 'a;
 
 /// A part of a leaf.
 pub(crate) struct LeafAt<const V: usize> {
-    /// Where entries begin, and their values.
+    /// Starting ranks and values of the entries.
     pub(crate) entries: Vec<(u64, [u64; V])>,
-    /// Where the next leaf begins.
+    /// Starting rank of the next leaf.
     pub(crate) next: u64,
 }
 
@@ -26,7 +26,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
     /// Visits entries in order from the first at or above `from` until `visit` says to stop.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a node is not what it should be; what `visit` returns.
+    /// [`StoreError::Corrupt`] when a node is corrupt; any error from `visit`.
     pub fn visit(
         mem: &Mem,
         root: Offset,
@@ -68,12 +68,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(true)
     }
 
-    /// Visits entries from the one that rank `from` lies in upwards, or with `reverse` downwards
-    /// (beginning with the last when `from` lies behind it), until `visit` says to stop. The last
-    /// words of entries must be pointers: what they point to is fetched ahead.
+    /// Visits entries from the one that contains rank `from` until `visit` returns `false`. With
+    /// `reverse`, descends, starting at the last entry if `from` is past the end. Each entry's last
+    /// word must be a pointer; its target is prefetched.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a node is not what it should be; what `visit` returns.
+    /// [`StoreError::Corrupt`] when a node is corrupt; any error from `visit`.
     pub fn walk(
         mem: &Mem,
         root: Offset,
@@ -134,7 +134,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// The entry a walk begins with, and its rank: the one `from` lies in, or the nearest.
+    /// Returns the index and rank of a walk's first entry: the one that contains `from`, or the
+    /// nearest.
     fn enter(
         mem: &Mem,
         node: &Node,
@@ -155,7 +156,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         })
     }
 
-    /// Fetches what the entry `ahead` of `index` points to.
+    /// Prefetches the target of the entry `ahead` positions from `index`.
     fn fetch(mem: &Mem, node: &Node, index: usize, ahead: usize, reverse: bool) {
         let target = if reverse { index.checked_sub(ahead) } else { Some(index + ahead) };
         let Some(target) = target.filter(|&target| target < node.count) else { return };
@@ -165,12 +166,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// The last entry of which `reaches` holds, and the rank it begins at, where that holds of all
-    /// entries before one that it holds of; `None` when it holds of none. For trees whose entries
-    /// stand in an order that their keys do not tell.
+    /// Binary-searches for the last entry that satisfies `reaches`, and returns it with its
+    /// starting rank. `reaches` must hold for a prefix of the entries. For trees sorted by
+    /// something other than their keys.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a node is not what it should be; what `reaches` returns.
+    /// [`StoreError::Corrupt`] when a node is corrupt; any error from `reaches`.
     pub(crate) fn last_where(
         mem: &Mem,
         root: Offset,
@@ -182,12 +183,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
                 return Ok(None);
             }
             let node = Self::node(mem, at)?;
-            // How many entries of the node begin with one that it holds of. Of an inner node's
-            // first that shows further down.
+            // Count the entries whose first value satisfies the predicate. An inner node's first
+            // child is tested further down.
             let (mut low, mut high) = (usize::from(!node.leaf), node.count);
             while low < high {
                 let middle = (low + high) / 2;
-                // Each step would wait for memory, so both that may follow are fetched meanwhile.
+                // Each step would miss the cache, so prefetch both possible next ones.
                 for next in [(low + middle) / 2, (middle + 1 + high) / 2] {
                     Self::fetch(mem, &node, next, 0, false);
                 }
@@ -218,11 +219,11 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Err(too_deep(node.at))
     }
 
-    /// The leaf that `rank` lies in: its entries from there on; `None` behind the last. `block` is
-    /// shown the nodes on the way, the leaf included.
+    /// Returns the entries from `rank` to the end of its leaf, or `None` past the last. Calls
+    /// `block` for each node on the path, including the leaf.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a node is not what it should be.
+    /// [`StoreError::Corrupt`] when a node is corrupt.
     pub(crate) fn leaf_at(
         mem: &Mem,
         root: Offset,
@@ -257,8 +258,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok((next > rank).then_some(LeafAt { entries, next }))
     }
 
-    /// Checks order, weights and depth below `root`, calling `block` with every node; returns
-    /// what the entries weigh.
+    /// Checks order, weights and depth below `root`, calling `block` for every node. Returns the
+    /// total weight.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] naming the first node that breaks an invariant.
@@ -270,7 +271,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::check_by(mem, root, &|_, a, b| Ok(a.cmp(b)), block)
     }
 
-    /// As [`Btree::check`], with an order of the keys' own.
+    /// Like [`Btree::check`], with a custom key order.
     ///
     /// # Errors
     /// As [`Btree::check`].
@@ -286,7 +287,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         }
     }
 
-    /// `first` is the key that the node above says this one begins with, `last` the key before.
+    /// `first` is this node's first key according to its parent; `last` is the preceding key.
     fn check_node(
         mem: &Mem,
         at: Offset,

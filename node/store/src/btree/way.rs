@@ -1,16 +1,16 @@
-//! Ways down a tree: by key, to the entry at a rank, or to the gap before it.
+//! Descent strategies: by key, to the entry at a rank, or to the gap before it.
 
 use super::{Btree, Node};
 use crate::error::Result;
 use crate::persist::Mem;
 use std::cmp::Ordering;
 
-/// What is sought in a tree.
+/// A search target.
 pub trait Probe<const K: usize> {
-    /// How `key`, which is in the tree, stands to what is sought.
+    /// Compares `key`, from the tree, with the target.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when what the key points to is not what it should be.
+    /// [`crate::StoreError::Corrupt`] if the block that the key points to is corrupt.
     fn compare(&self, mem: &Mem, key: &[u64; K]) -> Result<Ordering>;
 }
 
@@ -22,12 +22,12 @@ impl<const K: usize> Probe<K> for [u64; K] {
     }
 }
 
-/// Where to go on at each node of a path.
+/// Chooses the next step at each node of a path.
 pub(super) trait Way<const K: usize, const V: usize> {
-    /// The child of an inner node to go on in.
+    /// Returns the child to descend into.
     fn child(&mut self, mem: &Mem, node: &Node) -> Result<usize>;
 
-    /// The place in a leaf, and whether the entry there is the one meant.
+    /// Returns the position in a leaf, and whether its entry matches.
     fn slot(&mut self, mem: &Mem, leaf: &Node) -> Result<(usize, bool)>;
 }
 
@@ -44,7 +44,7 @@ impl<const K: usize, const V: usize, P: Probe<K>> Way<K, V> for ByKey<'_, P> {
     }
 }
 
-/// To the entry that a rank lies in; what is left is how far into it.
+/// To the entry that contains a rank. The field ends up as the offset within that entry.
 pub(super) struct AtRank(pub u64);
 
 impl<const K: usize, const V: usize> Way<K, V> for AtRank {
@@ -58,8 +58,8 @@ impl<const K: usize, const V: usize> Way<K, V> for AtRank {
     }
 }
 
-/// To the gap before a rank at which an entry begins, or at the end. It is looked for behind the
-/// entry on its left, so that a leaf that split there goes on filling.
+/// To the gap before the entry that starts at a rank, or at the end. Prefers the left leaf, so that
+/// a leaf that split there keeps filling.
 pub(super) struct BeforeRank(pub u64);
 
 impl<const K: usize, const V: usize> Way<K, V> for BeforeRank {

@@ -1,4 +1,4 @@
-//! Changing a tree. A path is owned on the way down and set right on the way up.
+//! Tree updates. A path is owned on the way down and fixed up on the way back.
 
 use super::way::{AtRank, BeforeRank, ByKey, Way};
 use super::{Btree, LEVELS_MAX, Node, Probe, too_deep};
@@ -8,7 +8,7 @@ use crate::layout::pool::btree::NODE_LEN;
 use crate::layout::pool::{OFFSET_MASK, kind};
 use crate::persist::Mem;
 
-/// What fell off when a tree was cut: nodes with all below them, and single values.
+/// The subtrees and single values detached by a cut.
 #[derive(Debug)]
 pub struct Cut<const V: usize> {
     /// Roots of whole trees.
@@ -20,9 +20,9 @@ pub struct Cut<const V: usize> {
 /// Which side of a rank is cut off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// What lies before it.
+    /// Entries before the rank.
     Before,
-    /// What begins at it or after it.
+    /// Entries at or after the rank.
     After,
 }
 
@@ -42,7 +42,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::insert_by(heap, root, key, key, value)
     }
 
-    /// Inserts an entry where `probe` seeks it, or replaces the one that is there.
+    /// Inserts or replaces the entry at `probe`'s position.
     ///
     /// # Errors
     /// As [`Btree::insert`].
@@ -142,9 +142,9 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok((old, up))
     }
 
-    /// Opens a gap at `index`, splitting a full node; returns the node and index of the gap and
-    /// the new right half. What is put at either end splits off alone, so that entries that
-    /// arrive in order, or backwards, fill their nodes.
+    /// Opens a gap at `index`, splitting a full node. Returns the gap's node and index, and any new
+    /// right half. An insert at either end splits off alone, so that sequential inserts fill their
+    /// nodes.
     fn make_room(
         heap: &mut Heap,
         node: Node,
@@ -192,7 +192,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::renew(heap, &node, index)
     }
 
-    /// Brings the key and the weight beside a child up to date.
+    /// Updates the key and weight stored for a child.
     fn renew(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let child = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?)?;
         let first = Self::key(&heap.mem, &child, 0)?;
@@ -201,12 +201,12 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         heap.set(Cell { at: Self::word(node, index, K + 1) }, total)
     }
 
-    /// Owns the path to the entry that `rank` lies in, lets `change` change its first value word
-    /// knowing how far into the entry the rank lies, and sets the weights above it right. The
-    /// entry must be there, and weigh something after.
+    /// Owns the path to the entry that contains `rank`, calls `change` with its first value word
+    /// and the offset within it, and updates the weights above. The entry must exist and keep a
+    /// nonzero weight.
     ///
     /// # Errors
-    /// [`crate::StoreError::Full`]; what `change` returns.
+    /// [`crate::StoreError::Full`]; any error from `change`.
     pub fn update<T>(
         heap: &mut Heap,
         root: Cell,
@@ -216,7 +216,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::update_at(heap, root, AtRank(rank), &mut change, 0).map(|(done, _)| done)
     }
 
-    /// Also returns how much more the entry weighs, as a number that wraps around.
+    /// Also returns the entry's weight delta, wrapping.
     fn update_at<T>(
         heap: &mut Heap,
         cell: Cell,
@@ -254,7 +254,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(Self::remove_by(heap, root, key)?.map(|(_, value)| value))
     }
 
-    /// Removes what `probe` seeks; returns it.
+    /// Removes and returns the entry that matches `probe`.
     ///
     /// # Errors
     /// As [`Btree::remove`].
@@ -271,7 +271,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(found)
     }
 
-    /// Removes the entry that `rank` lies in; returns its value.
+    /// Removes the entry that contains `rank`, and returns its value.
     ///
     /// # Errors
     /// As [`Btree::remove`].
@@ -284,7 +284,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Ok(found.map(|(_, value, _)| value))
     }
 
-    /// Takes away roots that have become needless.
+    /// Removes roots that are empty or have a single child.
     fn lower(heap: &mut Heap, root: Cell) -> Result<()> {
         loop {
             let top = Self::node_or_empty(&heap.mem, heap.get(root)? & OFFSET_MASK)?;
@@ -322,8 +322,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::settle(heap, &node, index)
     }
 
-    /// Sets a node right whose child `index` has lost entries: renews what it knows of the child,
-    /// frees it when it is empty and joins it with a neighbour when both are small.
+    /// Fixes up a node after child `index` lost entries: refreshes the child's entry, frees it if
+    /// empty, or merges it with a sibling if both are small.
     fn settle(heap: &mut Heap, node: &Node, index: usize) -> Result<()> {
         let child = Self::node_or_empty(&heap.mem, Self::child(&heap.mem, node, index)?)?;
         if child.count == 0 {
@@ -333,7 +333,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::renew(heap, node, index)?;
         let max = if child.leaf { Self::LEAF_MAX } else { Self::INNER_MAX };
         if child.count * 2 > max {
-            // Its neighbours lie in no cache, mostly, and two that can be joined are rarely so unequal.
+            // Siblings are usually not cached, and a child this full can rarely be merged.
             Ok(())
         } else if index > 0 {
             Self::join(heap, node, index - 1)
@@ -364,7 +364,7 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         let left = Self::node(&heap.mem, Self::child(&heap.mem, node, index)?);
         let right = Self::node(&heap.mem, Self::child(&heap.mem, node, index + 1)?);
         let (left, right) = match (left, right) {
-            // One of them was just changed; a neighbour that is damaged stays where it is.
+            // One of them was just modified, so the sibling is the corrupt one. Leave it.
             (Err(StoreError::Corrupt(_)), _) | (_, Err(StoreError::Corrupt(_))) => return Ok(()),
             (left, right) => (left?, right?),
         };
@@ -382,8 +382,8 @@ impl<const K: usize, const V: usize> Btree<K, V> {
         Self::renew(heap, node, index)
     }
 
-    /// Cuts the tree at `rank`, where an entry must begin: what lies on one side of it falls off
-    /// for the caller to free. Costs one path, however much that is.
+    /// Detaches all entries on one side of `rank`, which must be an entry boundary, for the caller
+    /// to free. Costs one path, regardless of their number.
     ///
     /// # Errors
     /// As [`Btree::remove`].

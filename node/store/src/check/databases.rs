@@ -16,9 +16,9 @@ use crate::layout::pool::{OFFSET_MASK, btree, dropped, kind, root, state, table}
 struct Sums {
     totals: [u64; 6],
     due: u64,
-    /// For each fork: the children that it counts and that were not met yet, and the XOR of their places.
+    /// Per fork: the number of children not yet visited, and the XOR of their table keys.
     children: BTreeMap<u64, (u64, u64)>,
-    /// The same for the relatives of each family, and their bytes.
+    /// Per family: the number of snapshots and branches not yet visited, and their bytes.
     relatives: BTreeMap<Db, (u64, u64)>,
 }
 
@@ -112,7 +112,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The row of a database or a fork, block by block, as far as it is newer than the epoch `since`.
+    /// Checks the blocks of a database's or fork's row that were born after epoch `since`.
     pub(super) fn descendant(&mut self, row: Cell, since: u64, db: Option<Db>) -> Result<()> {
         let mem = self.mem();
         for (tree, what) in trees_of_row(&mem, row)? {
@@ -128,7 +128,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Notes a block that is older than the parent of the state that leads to it.
+    /// Checks that an inherited block was already reached under a fork.
     pub(super) fn inherit(&mut self, at: Offset) -> Result<()> {
         let (slab, word, bit) = self.place(at)?;
         match slab.reached[word] & bit {

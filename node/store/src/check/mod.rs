@@ -1,5 +1,5 @@
-//! Walking a pool that no node has open: is everything that can be reached sound, counted right
-//! and marked in use, and is nothing else?
+//! Offline pool check: every reachable block must be valid, counted correctly and marked as in use,
+//! and no other block may be marked.
 
 mod databases;
 mod scrub;
@@ -43,7 +43,7 @@ use std::sync::Arc;
 /// Problems listed one by one; beyond this they are only counted.
 const LISTED_MAX: usize = 100;
 
-/// What a check found.
+/// The result of a check.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// Epoch of the root that was walked.
@@ -52,7 +52,7 @@ pub struct Report {
     pub applied: (Term, LogIndex),
     /// Keys reached.
     pub keys: u64,
-    /// Blocks reached, and their bytes.
+    /// Blocks reached.
     pub blocks: u64,
     /// Bytes of the blocks reached.
     pub live_bytes: u64,
@@ -60,17 +60,17 @@ pub struct Report {
     pub leaked_blocks: u64,
     /// Whether checksums were verified.
     pub deep: bool,
-    /// Something an open would mend by itself.
+    /// An issue that opening the pool would repair automatically.
     pub note: Option<String>,
-    /// What there is, by kind, type, database and size.
+    /// Statistics by block kind, type, database and size.
     pub shape: Shape,
     /// Snapshots, the newest first.
     pub snapshots: Vec<Snapshot>,
-    /// The blobs that name artifacts.
+    /// The blobs that reference artifacts.
     pub artifacts: Vec<Reference>,
-    /// What is wrong, the first hundred.
+    /// The first hundred problems.
     pub problems: Vec<String>,
-    /// How many there are.
+    /// Total number of problems.
     pub problem_count: u64,
 }
 
@@ -88,11 +88,11 @@ impl Report {
     }
 }
 
-/// Checks the pool at `path`, a file or a devdax device, without changing it. `progress` hears the keys seen so far and
-/// in all.
+/// Checks the pool at `path`, a file or a devdax device, without modifying it. `progress` receives
+/// the keys checked so far and the total.
 ///
 /// # Errors
-/// What keeps the pool from being opened at all; damage further in goes into the report.
+/// If the pool cannot be opened. Other corruption goes into the report.
 pub fn check_file(path: &Path, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> Result<Report> {
     check(Arc::new(Mem::new(media::inspect(path)?)), deep, progress)
 }
@@ -111,15 +111,15 @@ pub fn check(mem: Arc<Mem>, deep: bool, progress: &mut dyn FnMut(u64, u64)) -> R
     Ok(walk.report)
 }
 
-/// Shows `look` the last commit of the pool on a medium, which is not changed.
+/// Calls `look` with a read-only store at the pool's last checkpoint.
 ///
 /// # Errors
-/// What keeps the pool from being opened; what `look` returns.
+/// If the pool cannot be opened; any error from `look`.
 pub fn look_at<T>(mem: Arc<Mem>, look: impl FnOnce(&Store) -> Result<T>) -> Result<T> {
     look(&Store::look(mem)?.0)
 }
 
-/// The same for the pool at `path`.
+/// Like [`look_at`], for the pool at `path`.
 ///
 /// # Errors
 /// As [`look_at`].
@@ -127,22 +127,21 @@ pub fn look_at_file<T>(path: &Path, look: impl FnOnce(&Store) -> Result<T>) -> R
     look_at(Arc::new(Mem::new(media::inspect(path)?)), look)
 }
 
-/// A slab of a pool that has just arrived in which more is marked than is needed.
+/// A slab of an imported pool with unreachable blocks marked as in use.
 pub(crate) struct Arrived {
-    /// Which slab.
+    /// The slab's number.
     pub(crate) number: u64,
     /// Its class.
     pub(crate) class: u8,
-    /// What the pool leads to.
+    /// The reachable blocks.
     pub(crate) needed: Bits,
 }
 
-/// Walks a pool that has arrived and has no superblocks yet: `superblock` is what they will say.
-/// Every checksum is verified. Blocks that came and are not needed are none of the report's
-/// problems; their slabs are returned.
+/// Deep-checks an imported pool whose superblocks, given as `superblock`, are not written yet.
+/// Unreachable blocks are not reported as problems; their slabs are returned instead.
 ///
 /// # Errors
-/// What keeps the pool from being opened at all; a damaged slab record.
+/// If the pool cannot be opened, or a slab record is corrupt.
 pub(crate) fn arrived(
     mem: Arc<Mem>,
     superblock: &Superblock,
@@ -167,20 +166,20 @@ struct Slab {
     marked: Bits,
     /// Live, or to be freed.
     reached: Bits,
-    /// Dead, and kept for snapshots.
+    /// Dead, but retained for snapshots.
     kept: Bits,
-    /// Of those, the ones that a snapshot has led to.
+    /// Retained blocks that were reached from a snapshot.
     seen: Bits,
 }
 
-/// Who sees a tree that is walked block by block.
+/// The owner of a tree that is walked block by block.
 #[derive(Clone, Copy)]
 enum Seen {
     /// The live root: each block is reached exactly once.
     Live,
-    /// The same, below a database or a fork that has a parent. Older blocks were reached below a fork.
+    /// Like `Live`, under a database or fork with a parent. Older blocks were reached under a fork.
     Descendant,
-    /// Nobody, what was born after this epoch; the rest is somebody else's.
+    /// An abandoned tree. Only the blocks born after this epoch belong to it.
     Since(u64),
     /// A snapshot.
     BySnapshot,
@@ -193,13 +192,13 @@ struct Walk<'a> {
     report: Report,
     progress: &'a mut dyn FnMut(u64, u64),
     total: u64,
-    /// What is met belongs to a tree that was dropped.
+    /// The walk is inside a dropped tree.
     dropping: bool,
-    /// A block was met that is to be freed by itself, without what it points to.
+    /// The walk met a block that is to be freed alone, without its children.
     has_unsorted: bool,
 }
 
-/// Where in a trie a walk is.
+/// A walk's position in a trie.
 #[derive(Clone, Copy)]
 struct Spot {
     /// Steps from the trie's root.
@@ -214,7 +213,7 @@ impl Spot {
     }
 }
 
-/// What a walk counted below a slot.
+/// Counts below a slot.
 #[derive(Default)]
 struct Counted {
     /// Slots with keys.
@@ -222,9 +221,9 @@ struct Counted {
     keys: u64,
     deadlines: u64,
     bytes: u64,
-    /// Hashes that have fields with a deadline.
+    /// Hashes that have fields with a TTL.
     expiring: u64,
-    /// Nodes that name another deadline than the earliest of their children.
+    /// Nodes whose earliest expiry time differs from their children's minimum.
     misdated: u64,
 }
 
@@ -258,7 +257,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// All that the pool's roots lead to.
+    /// Walks everything reachable from the pool's roots.
     fn everything(&mut self) {
         self.root();
         self.try_part(Walk::snapshots);
@@ -275,8 +274,8 @@ impl<'a> Walk<'a> {
         self.store.mem_arc()
     }
 
-    /// Notes a block of `len` bytes as reached: it must be marked in use, of the right class,
-    /// reached only once and, in a deep check, whole.
+    /// Marks a block of `len` bytes as reached. It must be allocated, in the right class, reached
+    /// only once and, in a deep check, match its checksum.
     fn reach(&mut self, at: Offset, len: usize) -> Result<()> {
         let (number, within) = slab_of(at).ok_or_else(|| record::misplaced(at))?;
         let bytes = Alloc::block_bytes(len);
@@ -354,7 +353,7 @@ impl<'a> Walk<'a> {
         }
         expect(&self.mem(), at, kind::DERIVED, "what follows from databases")?;
         self.reach(at, derived::LEN)?;
-        // These records are nobody's keys.
+        // These records are not user keys.
         let keys = self.report.keys;
         for db in 0..derived::DATABASES {
             self.try_part(|walk| walk.database(at, derived::row(db), Db(db as u64).derived()));
@@ -372,7 +371,7 @@ impl<'a> Walk<'a> {
         self.row(at, row, db)
     }
 
-    /// The same where all its blocks are its own.
+    /// Checks a database that shares no blocks.
     fn row(&mut self, at: Offset, row: usize, db: Db) -> Result<()> {
         let high = self.word(at, row + root::SLOTS)?;
         let mut counted = Counted::default();
@@ -423,7 +422,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Of a tree of deadlines: how many are of keys, and how many of hashes for their fields' sake.
+    /// Checks an expiry tree. Returns its numbers of keys and of hashes with expiring fields.
     fn deadlines(&mut self, tree: Offset) -> Result<[u64; 2]> {
         let mem = self.mem();
         Deadlines::check(&mem, tree, &mut |node| self.reach(node, btree::NODE_LEN))?;
@@ -489,7 +488,7 @@ impl<'a> Walk<'a> {
         if !spot.is_nested && !node.entries.is_empty() {
             self.report.shape.leaf(node.entries.len(), spot.depth);
         }
-        // Nearly every block is a miss of the caches; siblings may be on their way together.
+        // Nearly every block is a cache miss, so prefetch siblings together.
         let below = node.nodes.iter().map(|pointer| pointer & OFFSET_MASK);
         below.chain(node.entries.iter().copied()).for_each(|at| {
             mem.prefetch(at);
@@ -548,7 +547,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The elements of a collection: as many as it says, and counting as much.
+    /// Checks a collection's elements against its stored count and size.
     fn collection(&mut self, record: &Record<'_>, roots: Roots) -> Result<()> {
         if record.ty().trees() == Trees::List {
             let sum = self.list(roots.tree)?;
@@ -598,7 +597,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The lists of a stream: as long as it says, counting as much, and the second one in order.
+    /// Checks a stream's lists against its stored count and size, and the order of the second list.
     fn stream(&mut self, record: &Record<'_>, roots: Roots) -> Result<()> {
         let (entries, beside) = (self.list(roots.tree)?, self.list(roots.order)?);
         let mem = self.mem();
@@ -612,7 +611,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The chunks of a list; returns what their elements come to.
+    /// Checks a list's chunks and returns their totals.
     fn list(&mut self, tree: Offset) -> Result<list::Sum> {
         let mem = self.mem();
         Sequence::check(&mem, tree, &mut |node| self.reach(node, btree::NODE_LEN))?;
@@ -624,7 +623,7 @@ impl<'a> Walk<'a> {
         Ok(sum)
     }
 
-    /// A chunk of a list and the blobs of its elements, which come to what it says.
+    /// Checks a list chunk, its totals and its elements' blobs.
     fn list_chunk(&mut self, pointer: u64) -> Result<list::Sum> {
         let mem = self.mem();
         let chunk = list::Chunk::read(&mem, pointer)?;
@@ -657,7 +656,7 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Trees that were dropped: all of each is there still.
+    /// Checks that dropped trees are still fully allocated.
     fn dropped(&mut self) -> Result<()> {
         let pages = self.store.dropped_pages()?;
         self.dropping = true;
@@ -666,7 +665,7 @@ impl<'a> Walk<'a> {
         walked
     }
 
-    /// The catalogue's own blocks, what snapshots keep, and what they see.
+    /// Checks the catalog's own blocks, the retained blocks and the snapshots' trees.
     fn snapshots(&mut self) -> Result<()> {
         self.report.snapshots = self.store.snapshots()?;
         let parts = self.store.catalogue_parts()?;
@@ -682,14 +681,15 @@ impl<'a> Walk<'a> {
         for root in parts.roots {
             self.try_part(|walk| walk.pieces(root, dropped::ROOT, Seen::BySnapshot));
         }
-        // A block that waits to be sorted is live, and may be the only way to blocks that a snapshot keeps.
+        // A block awaiting collection is live, and may be the only path to retained blocks.
         if !parts.garbage && !self.has_unsorted {
             self.try_part(Walk::all_kept_are_seen);
         }
         Ok(())
     }
 
-    /// The trees of a root that a rollback left: what was born after the snapshot is there still.
+    /// Checks trees abandoned by a rollback: blocks born after the snapshot must still be
+    /// allocated.
     fn abandoned(&mut self, pages: u64, since: u64) -> Result<()> {
         let (pages, trees) = self.store.dropped_trees(pages)?;
         for page in pages {
@@ -701,7 +701,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// A tree block by block, as it is taken apart.
+    /// Walks a tree block by block, as reclamation does.
     fn pieces(&mut self, pointer: u64, what: u64, seen: Seen) -> Result<()> {
         let at = pointer & OFFSET_MASK;
         if at != 0 && self.store.heap.is_shared(at, since_of(what)) {
@@ -718,7 +718,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Notes a block of such a tree; says whether to look below it.
+    /// Marks a block of such a tree. Returns whether to descend.
     fn enter(&mut self, piece: &Piece, seen: Seen) -> Result<bool> {
         match seen {
             Seen::Live | Seen::Descendant => self.reach(piece.at, piece.len).map(|()| true),
@@ -732,7 +732,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Notes a block that snapshots keep alive: nothing else may.
+    /// Marks a retained block, which must be neither live nor on another dead list.
     fn keep(&mut self, at: Offset) -> Result<()> {
         let (slab, word, bit) = self.place(at)?;
         if slab.marked[word] & bit == 0 || slab.reached[word] & bit != 0 {
@@ -745,8 +745,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Notes a block that a snapshot sees: live, and so all below it; or kept. Says whether what is
-    /// below it was not looked at yet.
+    /// Marks a block reached from a snapshot. It must be retained, or live with its whole subtree.
+    /// Returns whether to descend.
     fn see(&mut self, at: Offset, len: usize) -> Result<bool> {
         let (slab, word, bit) = self.place(at)?;
         if slab.reached[word] & bit != 0 || slab.seen[word] & bit != 0 {
@@ -763,7 +763,7 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    /// Where a block's bit is.
+    /// Returns a block's slab, bitmap word and bit.
     fn place(&mut self, at: Offset) -> Result<(&mut Slab, usize, u64)> {
         let (number, within) = slab_of(at).ok_or_else(|| record::misplaced(at))?;
         let slab = self.slab(number)?;
@@ -812,7 +812,7 @@ impl<'a> Walk<'a> {
 }
 
 impl Slab {
-    /// Its blocks that are live, kept, or neither and yet marked.
+    /// Counts the live, retained and leaked blocks.
     fn count(&self) -> ClassUse {
         let mut count = ClassUse::default();
         let needed = self.reached.iter().zip(&self.kept);

@@ -1,8 +1,7 @@
-//! Scrubbing: checking every block of a pool that is in use, a slab at a time.
+//! Scrubbing: verifies every allocated block of a pool, one slab at a time.
 //!
-//! Until a first pass has found it whole, what earlier runs wrote is checked whenever it is met
-//! ([`Mem::verify`](crate::persist::Mem)); afterwards only passes look for what the medium has lost
-//! since.
+//! Until the first pass completes, blocks from earlier runs are verified on access
+//! ([`Mem::verify`](crate::persist::Mem)). After that, only scrub passes detect new corruption.
 
 use crate::alloc::slab_at;
 use crate::error::Result;
@@ -10,14 +9,14 @@ use crate::heap::Offset;
 use crate::layout::pool::{BIRTH_MASK, CLASS_BYTES, EXTENT, SLABS_PER_EXTENT, extent_at};
 use crate::pool::Store;
 
-/// What a look at a slab came to.
+/// The result of scrubbing a slab.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// Blocks whose checksums fit.
+    /// Blocks with a valid checksum.
     pub sound: u64,
-    /// Blocks whose checksums do not.
+    /// Corrupt blocks.
     pub damaged: u64,
-    /// The first of those.
+    /// The first corrupt block.
     pub first: Option<Offset>,
 }
 
@@ -34,19 +33,19 @@ impl Store {
         self.heap.alloc.extents()
     }
 
-    /// Has the pages of an extent read and mapped, so that scrubbing it under a lock waits for no
-    /// disk. Needs no lock itself.
+    /// Faults in an extent's pages, so that scrubbing it under a lock does not wait for the disk.
+    /// Needs no lock.
     pub fn warm_extent(mem: &crate::persist::Mem, extent: u64) {
         mem.media().warm(extent_at(extent), EXTENT);
     }
 
-    /// Has an extent lie on large pages, where its medium has them: [`Media::enlarge_pages`](crate::media::Media).
+    /// Requests huge pages for an extent, if the medium supports them:
+    /// [`Media::enlarge_pages`](crate::media::Media).
     pub fn enlarge_pages(mem: &crate::persist::Mem, extent: u64) {
         mem.media().enlarge_pages(extent_at(extent), EXTENT);
     }
 
-    /// Checks the blocks of slab `within` (below 32) of an extent, those of epochs that are still
-    /// being written left out.
+    /// Verifies the checkpointed blocks in slab `within` (below 32) of an extent.
     pub fn scrub(&self, extent: u64, within: u64) -> Scrubbed {
         let slab = extent * SLABS_PER_EXTENT + within;
         let mut found = Scrubbed::default();
@@ -73,7 +72,7 @@ impl Store {
     fn scrub_block(&self, at: Offset, bytes: usize, found: &mut Scrubbed) -> Result<()> {
         let mem = &self.heap.mem;
         let birth = mem.word(at)? & BIRTH_MASK;
-        // What is on trial is younger than all that readers see, and gone soon.
+        // Speculative blocks are one epoch ahead of what readers see.
         let newest = self.heap.epoch + u64::from(self.is_on_trial());
         if birth > newest {
             found.add_damaged(at);
@@ -86,18 +85,17 @@ impl Store {
         Ok(())
     }
 
-    /// Takes note that a pass found every extent below `extent` whole; `None`: all of them.
+    /// Marks the extents below `extent` as verified; `None` means all.
     pub fn trust_below(&self, extent: Option<u64>) {
         self.heap.mem.trust(extent.map_or(u64::MAX, extent_at));
     }
 
-    /// Takes note that the medium has lost something: what is committed is checked whenever it is
-    /// met, from now on.
+    /// Enables verification on access for all checkpointed blocks, after corruption was found.
     pub fn distrust(&self) {
         self.heap.mem.distrust(self.committed_epoch().0);
     }
 
-    /// Whether nothing needs a check when it is met.
+    /// Whether verification on access is off for all blocks.
     pub fn is_trusted(&self) -> bool {
         self.heap.mem.is_trusted()
     }

@@ -1,34 +1,34 @@
-//! What a pool is made of, counted while it is checked: for `cairn inspect`.
+//! Pool statistics collected during a check, for `cairn inspect`.
 
 use crate::blob::{Encoding, Type};
 use crate::keyspace::Db;
 use crate::layout::pool::{CLASS_BYTES, SLAB, kind, trie};
 use std::collections::BTreeMap;
 
-/// Steps from a slot to a leaf that are told apart; deeper ones count as the last.
+/// Buckets in the trie depth histogram. The last includes all deeper leaves.
 pub const DEPTHS: usize = 12;
 
-/// Blocks of one sort.
+/// Totals for a group of blocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// How many.
+    /// Number of blocks.
     pub blocks: u64,
     /// Bytes that they need.
     pub used_bytes: u64,
-    /// Bytes of the places they take: their size classes'.
+    /// Bytes allocated, rounded up to size classes.
     pub bytes: u64,
 }
 
 /// A database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DatabaseShape {
-    /// Which one it is.
+    /// The database's number.
     pub db: Db,
     /// Hash slots with keys in them.
     pub slots: u64,
     /// Keys.
     pub keys: u64,
-    /// Keys with a deadline, which the expiry tree holds too.
+    /// Keys with a TTL.
     pub deadlines: u64,
     /// Bytes of keys and values, as they are counted for the limit.
     pub bytes: u64,
@@ -37,11 +37,11 @@ pub struct DatabaseShape {
 /// Keys of one type and encoding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TypeShape {
-    /// How many.
+    /// Number of keys.
     pub keys: u64,
-    /// Of those, how many are trees of their own, and not packed into their key's block.
+    /// Keys whose values are in trees rather than inline.
     pub trees: u64,
-    /// Elements of those.
+    /// Elements in those trees.
     pub tree_elements: u64,
     /// Bytes of keys and values, as they are counted for the limit.
     pub bytes: u64,
@@ -60,7 +60,7 @@ pub struct ClassUse {
     pub live: u64,
     /// Blocks that only snapshots need.
     pub kept: u64,
-    /// Blocks that nothing needs and that are not free: lost until `check` is heeded.
+    /// Allocated blocks that nothing references.
     pub leaked: u64,
 }
 
@@ -76,7 +76,7 @@ impl ClassUse {
     }
 }
 
-/// What a pool is made of.
+/// Statistics of a pool.
 #[derive(Debug, Clone, Default)]
 pub struct Shape {
     /// Databases that hold keys.
@@ -89,18 +89,18 @@ pub struct Shape {
     pub kinds: [Tally; 20],
     /// Of those, blocks of trees that were dropped and wait to be freed.
     pub dropped: Tally,
-    /// Keys by the steps from their slot to their leaf.
+    /// Keys by trie depth.
     pub depths: [u64; DEPTHS],
     /// Leaves of keys' tries by their number of entries.
     pub leaf_fill: [u64; trie::LEAF_ENTRIES + 1],
-    /// Slabs by class, those in use alone.
+    /// Usage of each size class that has slabs.
     pub classes: Vec<ClassUse>,
-    /// Slabs that no class has.
+    /// Slabs not assigned to a class.
     pub free_slabs: u64,
 }
 
 impl Shape {
-    /// Bytes of slabs that some class has.
+    /// Bytes of slabs assigned to a class.
     pub fn slab_bytes(&self) -> u64 {
         self.classes.iter().map(ClassUse::slab_bytes).sum()
     }
@@ -150,7 +150,7 @@ impl Shape {
         shape.tree_elements += elements.unwrap_or(0);
     }
 
-    /// The class at `class`, counted in from now on.
+    /// Returns the entry for `class`, creating it if needed.
     pub(super) fn class(&mut self, class: u8) -> &mut ClassUse {
         let block_bytes = u64::from(CLASS_BYTES[class as usize]);
         let at = match self.classes.binary_search_by_key(&block_bytes, |class| class.block_bytes) {
@@ -164,7 +164,7 @@ impl Shape {
     }
 }
 
-/// What people call a kind of block.
+/// Returns the display name of a block kind.
 pub fn kind_name(kind: usize) -> &'static str {
     const NAMES: [(u8, &str); 19] = [
         (kind::ROOT, "root"),

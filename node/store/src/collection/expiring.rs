@@ -1,9 +1,8 @@
-//! Fields of a hash that have a deadline.
+//! Hash fields with a TTL.
 //!
-//! A field's blob has its deadline, as a key's has. Beside the fields stands a tree of their deadlines,
-//! keyed (deadline, hash of the name, number); the number tells apart those that agree in both. So the
-//! fields that have expired are counted and found without looking at the others. A hash without such
-//! fields has no such tree, and nothing here costs it more than to see that.
+//! A field's blob stores its expiry time, as a key's does. The hash also has an expiry tree keyed
+//! by (expiry time, hash of the name, tie-breaker), so expired fields can be counted and found
+//! without a scan. A hash without TTLs has no such tree, and pays only for checking that.
 
 use super::{ENTRY_BYTES, Edit, MEMBER, Tree};
 use crate::blob::{Meta, Record, Type, content_bytes};
@@ -16,16 +15,15 @@ use crate::persist::Mem;
 use crate::pool::Store;
 use crate::trie;
 
-/// What a deadline counts as: an entry of the tree in nodes two thirds full.
+/// Per-TTL overhead: a tree entry in two-thirds-full nodes.
 pub(crate) const DEADLINE_BYTES: u64 = 48;
 
-/// What the deadlines of a hash count as, beside its fields: each an entry here, and the first one more
-/// in the expiry tree of the database.
+/// Accounted size of a hash's TTLs: one entry each, plus one in the database's expiry tree.
 pub(crate) fn deadlines_bytes(deadlines: u64) -> u64 {
     if deadlines == 0 { 0 } else { (deadlines + 1) * DEADLINE_BYTES }
 }
 
-/// A field with this hash and deadline.
+/// Matches a field by hash and expiry time.
 struct ByDeadline {
     hash: u64,
     deadline_ms: u64,
@@ -44,7 +42,7 @@ impl trie::Entries for ByDeadline {
     }
 }
 
-/// Enters a field's deadline. The hash's blob must be owned.
+/// Inserts a field's expiry entry. The hash's blob must be owned.
 fn note(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
     let mut entry = [deadline_ms, hash, 0];
     while Deadlines::get(&heap.mem, heap.get(cell)?, &entry)?.is_some() {
@@ -53,7 +51,7 @@ fn note(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> 
     Deadlines::insert(heap, cell, &entry, &[1]).map(|_| ())
 }
 
-/// Takes a field's deadline out: the last of those that agree with it.
+/// Removes a field's expiry entry: the one with the highest tie-breaker.
 fn forget(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()> {
     let mut entry = [deadline_ms, hash, 0];
     while Deadlines::get(&heap.mem, heap.get(cell)?, &[deadline_ms, hash, entry[2] + 1])?.is_some()
@@ -71,13 +69,13 @@ fn forget(heap: &mut Heap, cell: Cell, deadline_ms: u64, hash: u64) -> Result<()
 pub(super) fn due_of(view: &View<'_>, record: &Record<'_>) -> u64 {
     match deadlines_of_fields(record) {
         0 => 0,
-        // Whoever found the record has heard of damage there.
+        // The lookup of the record already reported any corruption here.
         deadlines => due_fields(view.mem, deadlines, view.now_ms).unwrap_or(0),
     }
 }
 
 impl<'a> Tree<'a> {
-    /// Whether any of its fields has a deadline.
+    /// Whether any field has a TTL.
     pub fn has_deadlines(&self) -> bool {
         self.is_hash && self.roots.order != 0
     }
@@ -85,7 +83,7 @@ impl<'a> Tree<'a> {
     /// When the next field expires, if any does.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the tree of deadlines is damaged.
+    /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
     pub fn next_deadline(&self) -> Result<Option<u64>> {
         if !self.has_deadlines() {
             return Ok(None);
@@ -99,13 +97,13 @@ impl<'a> Tree<'a> {
         self.due
     }
 
-    /// Whether a member is shown: it has not expired.
+    /// Whether a member has not expired.
     #[inline]
     pub(super) fn shows(&self, member: &Record<'_>) -> bool {
         self.due == 0 || member.deadline_ms().is_none_or(|at| at > self.view.now_ms)
     }
 
-    /// A member drawn by `seed` where hardly any that is stored is still there.
+    /// Picks a random member by scanning, for when almost all stored members have expired.
     pub(super) fn random_of_few(&self, seed: u64) -> Result<Option<Record<'a>>> {
         let (mut rank, mut drawn) = (mix(seed) % self.len().max(1), None);
         self.for_each(&mut |member| {
@@ -118,7 +116,7 @@ impl<'a> Tree<'a> {
         Ok(drawn)
     }
 
-    /// The field that the deadline at `rank` belongs to.
+    /// Returns the field that an expiry entry belongs to.
     fn by_deadline(&self, [deadline_ms, hash, _]: [u64; 3]) -> Result<Record<'a>> {
         let by_deadline = ByDeadline { hash, deadline_ms, hash_key: self.view.hash_key };
         match trie::find(self.mem(), self.roots.tree, hash, &by_deadline)? {
@@ -127,8 +125,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// How many of its first `most` expired fields [`Edit::remove_due`] would find before it meets one
-    /// that cannot be read; and why it cannot.
+    /// Returns how many of the first `most` expired fields [`Edit::remove_due`] could read before
+    /// hitting corruption, and the error if any.
     pub fn readable_due(&self, most: u64) -> (u64, Option<StoreError>) {
         for rank in 0..self.due.min(most) {
             let found = Deadlines::select(self.mem(), self.roots.order, rank);
@@ -145,7 +143,7 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
-    /// Fields that have expired at `now_ms` are not there for what follows.
+    /// Sets the time for later calls: fields expired at `now_ms` count as missing.
     pub fn at(&mut self, now_ms: u64) -> &mut Self {
         self.now_ms = now_ms;
         self
@@ -155,7 +153,7 @@ impl Edit<'_> {
     #[inline]
     pub(super) fn due(&self) -> u64 {
         match self.deadlines() {
-            // What is damaged counts as there; whoever changes it tells.
+            // On corruption, count the fields as live; a write to them reports the error.
             Ok(deadlines) if deadlines != 0 => {
                 due_fields(&self.store.heap.mem, deadlines, self.now_ms).unwrap_or(0)
             }
@@ -163,13 +161,13 @@ impl Edit<'_> {
         }
     }
 
-    /// The tree of the fields' deadlines; 0 where none has one, and for all but hashes.
+    /// The root of the fields' expiry tree; 0 if there are no TTLs or this is not a hash.
     #[inline]
     pub(super) fn deadlines(&self) -> Result<Offset> {
         if self.ty == Type::Hash { self.store.heap.get(self.order_cell()) } else { Ok(0) }
     }
 
-    /// As [`Edit::put`], giving the field a deadline, or none.
+    /// Like [`Edit::put`], with an optional expiry time.
     ///
     /// # Errors
     /// As [`Edit::put`].
@@ -184,10 +182,10 @@ impl Edit<'_> {
         self.replace_member(&name, at)
     }
 
-    /// When a field expires, if it is there and does.
+    /// Returns a field's expiry time, if it exists and has one.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn deadline_of(&self, name: &[u8]) -> Result<Option<u64>> {
         if self.deadlines()? == 0 {
             return Ok(None);
@@ -195,11 +193,11 @@ impl Edit<'_> {
         Ok(self.tree()?.member(name)?.and_then(|field| field.deadline_ms()))
     }
 
-    /// Gives a field that is there a deadline, or none; says whether it is there. A long value is not
+    /// Sets or clears a field's expiry time. Returns whether the field exists. A large value is not
     /// copied.
     ///
     /// # Errors
-    /// [`StoreError::Full`], and then nothing has changed; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`].
     pub fn set_deadline_of(&mut self, name: &[u8], deadline_ms: Option<u64>) -> Result<bool> {
         let Some((from, is_nested)) =
             self.tree()?.member(name)?.map(|field| (field.at, field.is_nested()))
@@ -228,8 +226,8 @@ impl Edit<'_> {
         Ok(true)
     }
 
-    /// Removes up to `most` fields that have expired, the earliest first; returns how many. When nothing else
-    /// is left the others count, too: they go with the key.
+    /// Removes up to `most` expired fields, earliest first, and returns the count. If no live field
+    /// remains, the count includes all other expired fields, which are deleted with the key.
     ///
     /// # Errors
     /// As [`Edit::remove`].
@@ -250,7 +248,7 @@ impl Edit<'_> {
         Ok(if self.is_empty() { removed + self.due() } else { removed })
     }
 
-    /// The pool has such fields from now on, which builds before them would take for damage.
+    /// Sets the feature bit for field TTLs, which older builds would treat as corruption.
     pub(super) fn note_feature(&mut self, deadline_ms: Option<u64>) {
         assert!(deadline_ms.is_none_or(|at| at < OF_FIELDS), "a deadline that marks another entry");
         if deadline_ms.is_some() {
@@ -258,13 +256,13 @@ impl Edit<'_> {
         }
     }
 
-    /// Whether a member that was just taken out of its place had been there at all.
+    /// Whether a just-unlinked member had not yet expired.
     pub(super) fn was_there(&self, member: Offset) -> Result<bool> {
         let deadline_ms = Record::read(&self.store.heap.mem, member)?.deadline_ms();
         Ok(deadline_ms.is_none_or(|at| at > self.now_ms))
     }
 
-    /// Enters another deadline for a field whose name has that hash.
+    /// Updates the expiry entry of the field with this hash.
     pub(super) fn change_deadline(
         &mut self,
         hash: u64,
@@ -298,7 +296,8 @@ impl Edit<'_> {
 }
 
 impl Store {
-    /// Upper bound of what a field with a deadline, new or not, adds to [`Store::content_bytes`].
+    /// Upper bound on the growth of [`Store::content_bytes`] from adding or replacing a field with
+    /// a TTL.
     pub fn expiring_cost(name_len: usize, value_len: u64) -> u64 {
         content_bytes(name_len, value_len, true) + ENTRY_BYTES + 2 * DEADLINE_BYTES
     }

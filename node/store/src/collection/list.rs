@@ -1,4 +1,4 @@
-//! Lists: elements in order, by their place.
+//! Lists: elements addressed by index.
 
 use super::{Edit, Tree};
 use crate::blob::Value;
@@ -8,7 +8,7 @@ use crate::layout::pool::{dropped, list as layout};
 use crate::list::{self, Chunk, Item, List};
 use crate::pool::Store;
 
-/// What a list counts as beyond its elements: a chunk and a node, however few there are.
+/// Fixed overhead of a list: one chunk and one node.
 pub(crate) const LIST_BYTES: u64 = 2560;
 
 /// Which of a collection's lists.
@@ -16,23 +16,21 @@ pub(crate) const LIST_BYTES: u64 = 2560;
 pub(super) enum Part {
     /// The elements of a list, the entries of a stream.
     Elements,
-    /// What is known beside a stream's entries.
+    /// A stream's second list, which holds named values.
     Beside,
 }
 
-/// What a list counts as whose elements count as `bytes`.
+/// Accounted size of a list whose elements account for `bytes`.
 pub(super) fn list_bytes(bytes: u64) -> u64 {
     if bytes == 0 { 0 } else { LIST_BYTES + bytes }
 }
 
 impl<'a> Tree<'a> {
-    /// Shows `visit` the elements of a list from `from_index` on, or with `reverse` from there
-    /// backwards (beginning with the last when `from_index` lies behind it), until it says
-    /// `false`.
+    /// Visits list elements from `from_index` until `visit` returns `false`. With `reverse`, goes
+    /// backwards, starting at the last element if `from_index` is past the end.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when something on the way is not what it should be; what
-    /// `visit` returns.
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt; any error from `visit`.
     pub fn elements(
         &self,
         from_index: u64,
@@ -42,7 +40,7 @@ impl<'a> Tree<'a> {
         list::walk(self.mem(), self.roots.tree, from_index, reverse, visit)
     }
 
-    /// The same forwards, for a walk that is long: each chunk comes from memory while the one before is shown.
+    /// Visits elements forwards, prefetching each next chunk. For long scans.
     ///
     /// # Errors
     /// As [`Tree::elements`].
@@ -54,10 +52,10 @@ impl<'a> Tree<'a> {
         list::walk_far(self.mem(), self.roots.tree, from_index, visit)
     }
 
-    /// The element of a list at place `index`, if there is one.
+    /// Returns the list element at `index`, if any.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn element(&self, index: u64) -> Result<Option<Value<'a>>> {
         list::element(self.mem(), self.roots.tree, index)
     }
@@ -65,7 +63,7 @@ impl<'a> Tree<'a> {
     /// Bytes the list would take in a listpack; when that is above `limit`, any number above it.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn listpack_bytes(&self, limit: u64) -> Result<u64> {
         // No element takes less than two bytes.
         if self.roots.len > limit / 2 {
@@ -76,7 +74,7 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
-    /// Puts an element behind the last.
+    /// Appends an element.
     ///
     /// # Errors
     /// [`crate::StoreError::Full`] or [`crate::StoreError::TooLong`].
@@ -84,7 +82,7 @@ impl Edit<'_> {
         self.list_insert(self.len, element)
     }
 
-    /// Puts an element before element `index`, or with as many behind the last.
+    /// Inserts an element before `index`, or appends it if `index` is at or past the end.
     ///
     /// # Errors
     /// As [`Edit::list_push_back`].
@@ -95,7 +93,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Puts an element in the place of element `index`; says whether there is one.
+    /// Replaces the element at `index`. Returns whether it exists.
     ///
     /// # Errors
     /// As [`Edit::list_push_back`].
@@ -107,11 +105,11 @@ impl Edit<'_> {
         Ok(true)
     }
 
-    /// Removes `count` elements from element `from_index` on, or as many as there are. Costs the
-    /// same however many, when they are at an end.
+    /// Removes up to `count` elements from `from_index` on. At either end, the cost is independent
+    /// of `count`.
     ///
     /// # Errors
-    /// [`crate::StoreError::Full`] when not even the reserve has room.
+    /// [`crate::StoreError::Full`] when even the reserve is exhausted.
     pub fn list_remove(&mut self, from_index: u64, count: u64) -> Result<()> {
         let to = from_index.saturating_add(count).min(self.len);
         self.change_list(Part::Elements, |list| list.remove(from_index, count))?;
@@ -119,7 +117,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Removes single elements, named by their places in ascending order.
+    /// Removes the elements at `indices`, which must be ascending.
     ///
     /// # Errors
     /// As [`Edit::list_remove`].
@@ -174,17 +172,17 @@ impl Edit<'_> {
 }
 
 impl Store {
-    /// Upper bound of what a new element of a list adds to [`Store::content_bytes`].
+    /// Upper bound on the growth of [`Store::content_bytes`] from a new list element.
     pub fn element_cost(len: u64) -> u64 {
         list::element_bytes(len)
     }
 
-    /// What a list in trees adds to [`Store::content_bytes`] beyond its elements.
+    /// Fixed overhead of a tree-backed list in [`Store::content_bytes`].
     pub fn list_cost() -> u64 {
         LIST_BYTES
     }
 
-    /// Frees a chunk that no list has any more; later, if its elements are many blobs.
+    /// Frees an unlinked list chunk. Deferred if it references blobs.
     pub(crate) fn drop_list_chunk(&mut self, pointer: u64) -> Result<()> {
         if Chunk::read(&self.heap.mem, pointer)?.sum.long > 0 {
             return self.drop_tree(Pile::LIVE, pointer, dropped::LIST_CHUNK);

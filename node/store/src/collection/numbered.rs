@@ -1,9 +1,10 @@
-//! The order in which the fields of a small hash came.
+//! Insertion order of the fields of a small hash.
 //!
-//! Redis lists such fields in that order, and programs rely on it. A short field's blob has its number in two bytes
-//! of the header that the field does not need, and the hash's blob has the next number. So the order takes no room.
+//! Redis returns such fields in insertion order, and applications rely on it. A small field's blob
+//! stores its sequence number in two unused header bytes, and the hash's blob stores the next
+//! number, so the order takes no space.
 //!
-//! Numbers go round after 65,535 fields. A field that outlives so many later ones counts as new again.
+//! Numbers wrap after 65,535 fields. A field that outlives that many later ones sorts as new again.
 
 use super::{Edit, Tree};
 use crate::blob::{Encoding, Record, Type};
@@ -13,7 +14,7 @@ use crate::keyspace::Visit;
 use crate::layout::pool::{NUMBERED_FIELDS, blob, kind};
 use crate::persist::Mem;
 
-/// Fields of a hash that keeps their order, at most: a walk sorts all of them first.
+/// Maximum fields in an ordered hash, because iteration sorts them all first.
 const FIELDS_MAX: u64 = 4096;
 /// The next number of a hash whose fields have none.
 pub(super) const UNNUMBERED: u16 = 0;
@@ -22,13 +23,13 @@ pub(super) const UNNUMBERED: u16 = 0;
 #[inline]
 pub(crate) fn next_number(mem: &Mem, record: &Record<'_>) -> u16 {
     match record.ty() == Type::Hash && record.encoding() != Encoding::Hashtable {
-        // The record was read from there.
+        // Cannot fail: the record was read from there.
         true => mem.half(record.at + 8).map_or(UNNUMBERED, |count| (count >> 16) as u16),
         false => UNNUMBERED,
     }
 }
 
-/// Gives the fresh blob of a hash in trees the next number of the blob that it replaces.
+/// Copies the next field number into a tree-backed hash's new blob.
 pub(crate) fn take_over(heap: &mut Heap, at: Offset, next: u16) -> Result<()> {
     if next == UNNUMBERED {
         return Ok(());
@@ -45,10 +46,11 @@ fn number_of(mem: &Mem, field: Offset) -> Result<Option<u16>> {
 }
 
 impl<'a> Tree<'a> {
-    /// Shows `visit` all members until it says `false`: those of a small hash as they came, all others by hash.
+    /// Visits all members until `visit` returns `false`: in insertion order for a small hash,
+    /// otherwise in hash order.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`](crate::StoreError::Corrupt) when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`](crate::StoreError::Corrupt) when a block on the path is corrupt.
     pub fn for_each_as_listed(&self, visit: &mut Visit<'_, 'a>) -> Result<()> {
         if self.next_number == UNNUMBERED || self.roots.len > FIELDS_MAX {
             return self.for_each(visit);
@@ -80,7 +82,8 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
-    /// Has a small hash keep the order of the fields that come from now on. Older builds cannot read such fields.
+    /// Makes a small hash track the insertion order of new fields. Older builds cannot read such
+    /// fields.
     pub fn keep_order(&mut self) {
         if self.ty == Type::Hash && self.next_number == UNNUMBERED {
             self.next_number = 1;

@@ -1,4 +1,4 @@
-//! Sorted sets: members with their scores as values, and beside them their order.
+//! Sorted sets: members with their scores as values, plus an order tree.
 
 use super::{Edit, Tree};
 use crate::blob::Record;
@@ -8,8 +8,8 @@ use crate::pool::Store;
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// What a member's entry takes in a node of the order two thirds full, and its share of the
-/// nodes above.
+/// Per-member overhead in the order tree: an entry in a two-thirds-full leaf, plus its share of
+/// inner nodes.
 pub(crate) const RANK_BYTES: u64 = 26;
 
 /// The score of a member.
@@ -24,12 +24,12 @@ impl<'a> Tree<'a> {
     /// The score of a member.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn score(&self, name: &[u8]) -> Result<Option<f64>> {
         self.member(name)?.map(|member| score_of(&member)).transpose()
     }
 
-    /// How many members stand below the one of this score and name; `None` when it is not there.
+    /// Returns the rank of the member with this score and name, if it exists.
     ///
     /// # Errors
     /// As [`Tree::score`].
@@ -37,7 +37,7 @@ impl<'a> Tree<'a> {
         order::rank_of(self.mem(), self.roots.order, score, name)
     }
 
-    /// How many members stand below a place.
+    /// Counts the members below a bound.
     ///
     /// # Errors
     /// As [`Tree::score`].
@@ -45,12 +45,11 @@ impl<'a> Tree<'a> {
         order::count_below(self.mem(), self.roots.order, &bound)
     }
 
-    /// Shows `visit` the members and their scores from rank `from_rank` upwards, or with
-    /// `reverse` downwards (beginning with the last when `from_rank` lies behind it), until it
-    /// says `false`.
+    /// Visits members and scores from `from_rank` until `visit` returns `false`. With `reverse`,
+    /// descends, starting at the last member if `from_rank` is past the end.
     ///
     /// # Errors
-    /// As [`Tree::score`]; what `visit` returns.
+    /// As [`Tree::score`]; any error from `visit`.
     pub fn ranked(
         &self,
         from_rank: u64,
@@ -62,8 +61,8 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Shows `choose` the scores of the members of these ranks, zeros without their sign. Only members for which it
-    /// has something are read, and shown to `visit` with that, until it says `false`.
+    /// Filters the members in `ranks` by score (zeros lose their sign). Only those for which
+    /// `choose` returns `Some` are read and passed to `visit`, until it returns `false`.
     ///
     /// # Errors
     /// As [`Tree::ranked`].
@@ -87,8 +86,8 @@ impl<'a> Tree<'a> {
 }
 
 impl Edit<'_> {
-    /// Adds a member, or gives one another score; returns the score it had. Equal scores, zeros of
-    /// either sign among them, are left as they are. A score is a number.
+    /// Adds a member or updates its score, and returns the old score. An equal score, including a
+    /// zero of either sign, changes nothing. The score must not be NaN.
     ///
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`].
@@ -116,7 +115,7 @@ impl Edit<'_> {
     /// Removes a member; returns its score.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn rank_remove(&mut self, name: &[u8]) -> Result<Option<f64>> {
         let Some(score) = self.tree()?.score(name)? else { return Ok(None) };
         let cell = self.order_cell();
@@ -130,7 +129,7 @@ impl Edit<'_> {
 }
 
 impl Store {
-    /// Upper bound of what a new member of a sorted set adds to [`Store::content_bytes`].
+    /// Upper bound on the growth of [`Store::content_bytes`] from a new sorted set member.
     pub fn ranked_cost(name_len: usize) -> u64 {
         super::member_bytes(name_len, size_of::<f64>() as u64) + RANK_BYTES
     }

@@ -1,8 +1,8 @@
-//! Streams: entries in a list, and a second list with what is known beside them.
+//! Streams: a list of entries, and a second list of metadata.
 //!
-//! The entries are the engine's: who seeks one judges what it is shown. The elements of the second
-//! list are values under names, and stand in the order of those. What is known of the stream as a
-//! whole are words in its key's blob, which a change to its entries writes anyway.
+//! Entries are opaque to the store, so searches take a comparator. The second list holds name-value
+//! pairs, sorted by name. Stream-wide metadata is stored as words in the key's blob, which every
+//! change rewrites anyway.
 
 use std::cmp::Ordering;
 
@@ -15,10 +15,10 @@ use crate::layout::pool::{NEWER_STREAMS, blob as fields, named as layout};
 use crate::list::{self, Sought, Spot, Sum};
 use crate::persist::Mem;
 
-/// Words that say what is known of a stream as a whole.
+/// Number of stream-wide metadata words.
 pub const STREAM_WORDS: usize = fields::STREAM_WORDS;
 
-/// Words from a collection's first field to what a second list counts as.
+/// Word index, from a collection's first field, of the second list's accounted size.
 const BESIDE_BYTES: usize = fields::ROOTS_FIELDS / 8;
 
 /// A name and its value.
@@ -41,7 +41,7 @@ fn named<'a>(element: Value<'a>, root: Offset) -> Result<Named<'a>> {
     found.ok_or_else(|| StoreError::corrupt("an element without a name", root))
 }
 
-/// Writes an element.
+/// Encodes a name and value as an element.
 fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
     let mut element = Vec::with_capacity(3 + name.len() + value.len());
     match u8::try_from(name.len()) {
@@ -56,7 +56,7 @@ fn joined(name: &[u8], value: &[u8]) -> Vec<u8> {
     element
 }
 
-/// Where a name stands in a second list.
+/// Finds a name's position in a second list.
 fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<Spot> {
     list::seek_anywhere(mem, root, |element| {
         let found = split(element).map(|(found, _)| found.cmp(name));
@@ -64,7 +64,7 @@ fn seek_name(mem: &Mem, root: Offset, name: &[u8]) -> Result<Spot> {
     })
 }
 
-/// Whether the names of a second list stand in order.
+/// Whether a second list is sorted by name.
 pub(crate) fn are_in_order(mem: &Mem, root: Offset) -> Result<bool> {
     let (mut last, mut sorted): (Option<&[u8]>, bool) = (None, true);
     list::walk(mem, root, 0, false, &mut |element| {
@@ -76,17 +76,17 @@ pub(crate) fn are_in_order(mem: &Mem, root: Offset) -> Result<bool> {
     Ok(sorted)
 }
 
-/// What a stream counts as whose lists come to so much, and its second list alone.
+/// Returns the accounted sizes of a whole stream and of its second list.
 pub(crate) fn count_of_lists(entries: Sum, beside: Sum) -> (u64, u64) {
     let [entries, beside] = [entries, beside].map(|sum| list_bytes(list::content_bytes(sum)));
     (entries + beside, beside)
 }
 
 impl<'a> Tree<'a> {
-    /// What is known of a stream as a whole.
+    /// Returns the stream-wide metadata words.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be; so below.
+    /// [`StoreError::Corrupt`] if a block on the path is corrupt.
     pub fn words(&self) -> Result<[u64; STREAM_WORDS]> {
         let mut words = [0; STREAM_WORDS];
         for (index, word) in words.iter_mut().enumerate() {
@@ -95,16 +95,15 @@ impl<'a> Tree<'a> {
         Ok(words)
     }
 
-    /// Where the element stands that is sought in a list whose elements stand in some order:
-    /// `judge` says of an element, or of its first chunk, how it stands to that one.
+    /// Searches a sorted list. `judge` compares an element, or its first chunk, with the target.
     ///
     /// # Errors
-    /// As [`Tree::words`]; what `judge` returns.
+    /// As [`Tree::words`]; any error from `judge`.
     pub fn seek(&self, judge: impl FnMut(&'a [u8]) -> Result<Ordering>) -> Result<Sought> {
         Ok(list::seek(self.mem(), self.roots.tree, judge)?.sought)
     }
 
-    /// What a stream has under a name.
+    /// Returns the value stored under `name` in the second list.
     ///
     /// # Errors
     /// As [`Tree::words`].
@@ -114,7 +113,7 @@ impl<'a> Tree<'a> {
         found.map(|element| Ok(named(element, root)?.1)).transpose()
     }
 
-    /// How many names stand before this one, which need not be there: so the names between two can be counted.
+    /// Counts the names that sort before `name`, which need not exist.
     ///
     /// # Errors
     /// As [`Tree::words`].
@@ -122,11 +121,11 @@ impl<'a> Tree<'a> {
         Ok(seek_name(self.mem(), self.roots.order, name)?.sought.place)
     }
 
-    /// Shows `visit` what a stream has under the names from `name` on, or with `reverse` under
-    /// those before it, backwards, until it says `false`.
+    /// Visits name-value pairs from `name` on, or with `reverse` those before it in descending
+    /// order, until `visit` returns `false`.
     ///
     /// # Errors
-    /// As [`Tree::words`]; what `visit` returns.
+    /// As [`Tree::words`]; any error from `visit`.
     pub fn named_from(
         &self,
         name: &[u8],
@@ -142,7 +141,7 @@ impl<'a> Tree<'a> {
         if reverse { spot.walk_back(mem, root, &mut show) } else { spot.walk(mem, root, &mut show) }
     }
 
-    /// The same forwards, from the last name before `name` on.
+    /// Visits name-value pairs forwards, starting at the last name before `name`.
     ///
     /// # Errors
     /// As [`Tree::named_from`].
@@ -175,7 +174,7 @@ impl Edit<'_> {
         self.store.heap.set(self.word(0), bytes)
     }
 
-    /// Changes what is known of a stream as a whole.
+    /// Sets the stream-wide metadata words.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
@@ -184,24 +183,25 @@ impl Edit<'_> {
         (1..).zip(words).try_for_each(|(index, word)| self.store.heap.set(self.word(index), word))
     }
 
-    /// Says that the stream keeps what builds before [`NEWER_STREAMS`] would take for damage: none of them opens the
-    /// pool from now on.
+    /// Sets [`NEWER_STREAMS`], so that builds that would treat this stream as corrupt refuse the
+    /// pool.
     pub fn note_newer_stream(&mut self) {
         self.store.features |= NEWER_STREAMS;
     }
 
-    /// Gives a stream a value under a name, in the place of any other; says whether the name is new.
+    /// Inserts or replaces a named value. Returns whether the name is new.
     ///
     /// # Errors
     /// [`StoreError::Full`].
     ///
     /// # Panics
-    /// When both have more than 1,000 bytes beside one name that [`check_name`](super::Store::check_name) has passed.
+    /// If name and value exceed 1,000 bytes, not counting one name accepted by
+    /// [`check_name`](super::Store::check_name).
     pub fn put_named(&mut self, name: &[u8], value: &[u8]) -> Result<bool> {
         self.write_named(name, value, true)
     }
 
-    /// The same for a name that is new; the value of any other stays.
+    /// Inserts a named value unless the name exists. Returns whether it is new.
     ///
     /// # Errors
     /// As [`Edit::put_named`].
@@ -226,10 +226,10 @@ impl Edit<'_> {
         Ok(!is_there)
     }
 
-    /// Takes out what a stream has under a name; says whether there was something.
+    /// Removes a named value. Returns whether it existed.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn remove_named(&mut self, name: &[u8]) -> Result<bool> {
         let root = self.store.heap.get(self.order_cell())?;
         let Sought { place, is_there } = seek_name(&self.store.heap.mem, root, name)?.sought;
@@ -239,7 +239,7 @@ impl Edit<'_> {
         Ok(is_there)
     }
 
-    /// Takes out what a stream has under the names from `from` to `to`, which stays.
+    /// Removes the named values in `from..to`.
     ///
     /// # Errors
     /// As [`Edit::remove_named`].
@@ -265,7 +265,8 @@ impl Edit<'_> {
 }
 
 impl super::Store {
-    /// Whether a client's name can be part of a name or a value in a stream. Callers ask before they change anything.
+    /// Checks that a client-supplied name fits in a stream's second list. Call before modifying
+    /// anything.
     ///
     /// # Errors
     /// [`StoreError::TooLong`].

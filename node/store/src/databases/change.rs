@@ -214,10 +214,11 @@ impl Store {
         if is_nothing { self.forget_db(db) } else { Ok(()) }
     }
 
-    /// Deletes a database with its rules, in O(1). Its relatives must have gone before the first of a family does.
+    /// Deletes a database with its rules, in O(1). Its relatives must have gone before the first of
+    /// a family does.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     pub fn forget_db(&mut self, db: Db) -> Result<()> {
         if self.view().block_of(db)?.is_none() {
             return if db.is_in_table() { Ok(()) } else { self.drop_db(db) };

@@ -236,10 +236,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The epoch of the fork that a database descends from; 0 without one. It differs between replicas.
+    /// The epoch of the fork that a database descends from; 0 without one. It differs between
+    /// replicas.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the table is damaged on the way to the database.
+    /// [`StoreError::Corrupt`] when the table is corrupt on the way to the database.
     pub fn shared_upto(&self, db: Db) -> Result<u64> {
         self.block_word(db, state::PARENT_EPOCH)
     }
@@ -363,11 +364,11 @@ impl<'a> View<'a> {
         Db::classic().map(|db| self.len(db)).fold(self.totals().keys, u64::saturating_add)
     }
 
-    /// Shows `visit` the databases that have a root block, from a [cursor](cursor_of) on, until it returns false. It
-    /// gets a view that knows the database.
+    /// Shows `visit` the databases that have a root block, from a [cursor](cursor_of) on, until it
+    /// returns false. It gets a view that knows the database.
     ///
     /// # Errors
-    /// As [`View::shared_upto`]; what `visit` returns.
+    /// As [`View::shared_upto`]; any error from `visit`.
     pub fn databases(
         &self,
         cursor: u64,

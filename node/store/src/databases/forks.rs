@@ -61,7 +61,7 @@ impl Store {
     /// Has `to` begin anew with all that `from` has, in O(1). Both are of one family.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when not even the reserve has room; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
     ///
     /// # Panics
     /// During a trial.

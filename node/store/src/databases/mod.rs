@@ -1,16 +1,17 @@
-//! Databases with a root block of their own, and the table that leads to them.
+//! Databases with their own root block, and the table that indexes them.
 //!
-//! A database from 16 on has such a block while it has keys, rules or relatives. One of the databases 0 to 15 gets it
-//! with its first rule or relative, and its rows stay in the root. All of it hangs under the data root, so snapshots of
-//! everything, backups and transfers need no code for it.
+//! A database numbered 16 or higher has a root block while it has keys, rules or *relatives*: other
+//! members of its family, such as snapshots and branches. Databases 0 to 15 get one with their
+//! first rule or relative, but their rows stay in the data root. Everything is reachable from the
+//! data root, so whole-pool snapshots, backups and transfers need no special handling.
 //!
-//! | file | job |
+//! | file | purpose |
 //! |---|---|
-//! | `facts` | reads what is known of a database, and goes through the table |
-//! | `change` | changes root blocks, and keeps the table's sums right |
-//! | `forks` | lets databases share blocks, and frees those that none sees any more |
-//! | `tenants` | keeps the counts that only a tenant's root blocks have |
-//! | `weighing` | measures the blocks that only a family's snapshots and branches keep |
+//! | `info` | reads database metadata and iterates over the table |
+//! | `change` | modifies root blocks and maintains the table's totals |
+//! | `forks` | shares blocks between databases and frees unreferenced ones |
+//! | `tenants` | maintains the counters in tenants' root blocks |
+//! | `retention` | measures the blocks retained only by a family's snapshots and branches |
 
 mod change;
 mod facts;
@@ -32,34 +33,34 @@ use crate::keyspace::{CURSOR_HASH_BITS, Db, trees_of_row};
 use crate::layout::pool::{btree, dropped, kind, state, table};
 use crate::persist::Mem;
 
-/// Root blocks and forks by their places.
+/// Root blocks and forks, by table key.
 pub(crate) type States = Btree<1, 1>;
 /// Pairs of a time and the database that is due then.
 pub(crate) type Due = Btree<2, 0>;
-/// The places where background work waits.
+/// Table keys with pending background work.
 pub(crate) type Unsettled = Btree<1, 0>;
 
-/// The bytes that a change of a database copies beside its keys, at most: the ways to its root block and to its family's, and
-/// its entries in the other two trees.
+/// Maximum metadata bytes that a database change copies: the paths to its own and its family's root
+/// blocks, and its entries in the other two trees.
 pub const WAY_BYTES: u64 = 24 * btree::NODE_LEN as u64;
 
-/// Set in the place of a database, so that all forks come before them.
+/// Set in a database's table key, so that all forks sort first.
 const OF_DATABASE: u64 = 1 << 63;
 
-/// Where a database stands in a walk through the table. As in the cursor of a scan, the unit is in the upper bits. A
-/// family's members follow each other.
+/// Returns a database's cursor in a table walk. As in a scan cursor, the upper bits hold the
+/// migration unit. A family's members are adjacent.
 pub fn cursor_of(db: Db) -> u64 {
     let unit = u64::from(Unit::of_family(db.0).get());
-    // The slot says what the lower 14 bits of the family are.
+    // The slot determines the family's lower 14 bits.
     unit << CURSOR_HASH_BITS | db.family().0 >> 14 << 21 | db.member()
 }
 
-/// The unit at which a cursor stands, of this walk or of a scan; None if there is no such unit.
+/// Returns the migration unit of a table or scan cursor, if valid.
 pub fn unit_at(cursor: u64) -> Option<Unit> {
     u16::try_from(cursor >> CURSOR_HASH_BITS).ok().and_then(Unit::new)
 }
 
-/// A database's place in the table.
+/// Returns a database's key in the table.
 pub(crate) fn place_of(db: Db) -> u64 {
     OF_DATABASE | cursor_of(db)
 }
@@ -69,7 +70,7 @@ fn fixed_len(db: Db) -> usize {
     if db.is_of_tenant() { state::TENANT_LEN } else { state::LEN }
 }
 
-/// The length of the root block or fork at `at`, which is checked.
+/// Verifies the root block or fork at `at` and returns its length.
 #[inline]
 pub(crate) fn state_len(mem: &Mem, at: Offset) -> Result<usize> {
     let head = head(mem, at)?;
@@ -82,7 +83,7 @@ pub(crate) fn state_len(mem: &Mem, at: Offset) -> Result<usize> {
     Ok(len)
 }
 
-/// Adds what hangs below a block of the table to `below`; returns the block's length.
+/// Appends the children of a table block to `below`. Returns the block's length.
 pub(crate) fn piece(
     mem: &Mem,
     at: Offset,

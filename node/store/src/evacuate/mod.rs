@@ -186,11 +186,11 @@ impl Store {
     }
 
     /// Does some of a pass, beginning one if none is under way: `budget` blocks are looked at, or
-    /// some slabs. With `last_resort` it takes room that is otherwise left to writers, but for
-    /// what deletes need.
+    /// some slabs. With `last_resort` it takes room that is otherwise left to writers, but for what
+    /// deletes need.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the pool cannot be gone through at all; damaged blocks are
+    /// [`StoreError::Corrupt`] when the pool cannot be gone through at all; corrupt blocks are
     /// counted and left alone.
     pub fn evacuate(
         &mut self,

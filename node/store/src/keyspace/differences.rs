@@ -19,11 +19,12 @@ const REMOVED: u64 = 1 << 62;
 type Side<'a> = (View<'a>, Db);
 
 impl<'a> View<'a> {
-    /// Shows `each` the keys that `db` and `old` do not share, from `cursor` (0 begins) on, and looks at some `steps`
-    /// nodes. Returns the cursor to go on from, 0 at the end. Keys that are shown with both sides may still be equal.
+    /// Shows `each` the keys that `db` and `old` do not share, from `cursor` (0 begins) on, and
+    /// looks at some `steps` nodes. Returns the cursor to go on from, 0 at the end. Keys that are
+    /// shown with both sides may still be equal.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when something on the way is not what it should be; what `each` returns.
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt; any error from `each`.
     pub fn differences(
         &self,
         db: Db,

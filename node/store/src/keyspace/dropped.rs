@@ -251,8 +251,8 @@ impl Store {
     /// freed.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when the file cannot grow for what freeing writes: no tree is lost, and it
-    /// can be tried again. [`StoreError::Corrupt`] when the root is damaged.
+    /// [`StoreError::Io`] when the file cannot grow for what freeing writes: no tree is lost, and
+    /// it can be tried again. [`StoreError::Corrupt`] when the root is corrupt.
     pub fn reclaim(&mut self, budget: usize) -> Result<bool> {
         if self.is_on_trial() {
             return Ok(false);
@@ -318,7 +318,7 @@ impl Store {
     /// to deletes and to the dropping of snapshots.
     ///
     /// # Errors
-    /// [`StoreError::Full`], and then nothing has changed.
+    /// [`StoreError::Full`] (nothing is changed).
     pub(crate) fn ensure_notes(&mut self, keeps: bool) -> Result<()> {
         let spare = if keeps { SLABS_FOR_SNAPSHOTS + SLABS_FOR_NOTES } else { 0 };
         let has_slabs = self.heap.alloc.has_slabs(spare + SLABS_FOR_NOTES)?;

@@ -106,7 +106,7 @@ impl<'a> View<'a> {
     /// A time before which no key of a database expires; the first one does within 64 ms of it.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the root or the expiry tree is damaged.
+    /// [`crate::StoreError::Corrupt`] when the root or the expiry tree is corrupt.
     pub fn first_deadline_ms(&self, db: Db) -> Result<Option<u64>> {
         let listed_ms = self.deadline(db, 0)?.map(|deadline| deadline.ms());
         Ok(self.top(db)?.earliest(self.mem).ms().into_iter().chain(listed_ms).min())

@@ -129,10 +129,11 @@ impl Store {
         Ok(())
     }
 
-    /// Has the nodes above a key know its deadline in the place of the expiry tree; says whether it was listed.
+    /// Has the nodes above a key know its deadline in the place of the expiry tree; says whether it
+    /// was listed.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn unlist(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
         let deadline_ms = self.get(db, key)?.and_then(|record| record.deadline_ms());
         let Some(ms) = deadline_ms.filter(|_| self.has_fourth_engine()) else { return Ok(false) };
@@ -194,7 +195,7 @@ impl<'a> View<'a> {
     /// How many listed deadlines of a database are at or before `now_ms`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the expiry tree is damaged on the way to there.
+    /// [`StoreError::Corrupt`] when the expiry tree is corrupt on the way to there.
     pub fn listed(&self, db: Db, now_ms: u64) -> Result<u64> {
         let after_ms = now_ms.saturating_add(1).min(OF_FIELDS);
         Deadlines::rank(self.mem, self.row_word(db, root::EXPIRY)?, &[after_ms, 0, 0])
@@ -203,7 +204,7 @@ impl<'a> View<'a> {
     /// The listed deadline of a database that `rank` others come before; `None` behind the last.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the expiry tree is damaged on the way to it.
+    /// [`StoreError::Corrupt`] when the expiry tree is corrupt on the way to it.
     pub fn deadline(&self, db: Db, rank: u64) -> Result<Option<Deadline>> {
         let tree = self.row_word(db, root::EXPIRY)?;
         let found = Deadlines::select(self.mem, tree, rank)?;

@@ -93,8 +93,8 @@ impl<'a> View<'a> {
     /// Whether all fields of a hash have expired: as a key it does not exist any more.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the tree of its fields' deadlines is damaged. Whoever has asked
-    /// may believe what the hash says of its length.
+    /// [`crate::StoreError::Corrupt`] when the tree of its fields' deadlines is corrupt. Whoever
+    /// has asked may believe what the hash says of its length.
     #[inline]
     pub fn is_spent(&self, record: &Record<'_>) -> Result<bool> {
         match (deadlines_of_fields(record), record.value()) {
@@ -106,11 +106,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// When the first field expires of the hash that `rank` others of its database come before in that;
-    /// `None` behind the last. [`View::key_of`] tells which hash it is.
+    /// When the first field expires of the hash that `rank` others of its database come before in
+    /// that; `None` behind the last. [`View::key_of`] tells which hash it is.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the expiry tree is damaged on the way to it.
+    /// [`crate::StoreError::Corrupt`] when the expiry tree is corrupt on the way to it.
     pub fn deadline_of_fields(&self, db: Db, rank: u64) -> Result<Option<Deadline>> {
         let tree = self.row_word(db, root::EXPIRY)?;
         let keys = Deadlines::rank(self.mem, tree, &[OF_FIELDS, 0, 0])?;

@@ -11,7 +11,7 @@ impl Store {
     /// changes its database, and either of the two descends from a fork.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn rename(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
         if db == to_db {
             return self.within(db, |store| store.move_key(db, from, db, to));
@@ -55,7 +55,7 @@ impl Store {
     /// was there. This is how a staged argument becomes a value without being copied.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn adopt(
         &mut self,
         db: Db,
@@ -77,7 +77,7 @@ impl Store {
     /// there was something to copy.
     ///
     /// # Errors
-    /// [`StoreError::Full`], and then nothing has changed; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`].
     pub fn copy(&mut self, db: Db, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Result<bool> {
         self.within(to_db, |store| store.copy_within(db, from, to_db, to))
     }

@@ -21,7 +21,7 @@ impl Store {
     /// Inserts a key, or replaces its value, type, encoding and deadline.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
+    /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
     pub fn put(&mut self, db: Db, key: &Key<'_>, meta: Meta, value: &[u8]) -> Result<()> {
         self.within(db, |store| store.put_within(db, key, meta, value))
     }
@@ -216,7 +216,7 @@ impl Store {
     /// Deletes a key; says whether it was there. Large values are freed later, piece by piece.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn remove(&mut self, db: Db, key: &Key<'_>) -> Result<bool> {
         if db.is_in_table() && self.get(db, key)?.is_none() {
             return Ok(false);
@@ -230,7 +230,7 @@ impl Store {
     /// Sets or clears a key's deadline; says whether the key was there.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when not even the reserve has room.
+    /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
     pub fn set_deadline(
         &mut self,
         db: Db,

@@ -36,12 +36,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Shows `each` what a slot holds and did not hold in `before`, an earlier state of the same pool; all
-    /// of it without one. What was only moved inside the pool may be shown too.
+    /// Shows `each` what a slot holds and did not hold in `before`, an earlier state of the same
+    /// pool; all of it without one. What was only moved inside the pool may be shown too.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when something on the way is not what it should be; what `each`
-    /// returns.
+    /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt; any error from `each`.
     pub fn changes_in_slot(
         &self,
         before: Option<&View<'_>>,
@@ -84,11 +83,12 @@ impl<'a> View<'a> {
 }
 
 impl Store {
-    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece; their entries in the
-    /// expiry tree are taken out now, one by one.
+    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece;
+    /// their entries in the expiry tree are taken out now, one by one.
     ///
     /// # Errors
-    /// [`crate::StoreError::Full`] when not even the reserve has room; [`crate::StoreError::Corrupt`].
+    /// [`crate::StoreError::Full`] when even the reserve is exhausted;
+    /// [`crate::StoreError::Corrupt`].
     pub fn drop_slot(&mut self, db: Db, slot: SlotId) -> Result<()> {
         self.within(db, |store| store.drop_slot_within(db, slot))
     }

@@ -12,7 +12,7 @@ impl Store {
     /// again.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
+    /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
     pub fn append(
         &mut self,
         db: Db,
@@ -24,11 +24,11 @@ impl Store {
         self.write_at(db, key, encoding, len, bytes)
     }
 
-    /// Writes `bytes` at `offset` of a value that is there (an absent key counts as an empty
-    /// string without a deadline), filling a gap with zeros; returns its new length.
+    /// Writes `bytes` at `offset` of a value that is there (an absent key counts as an empty string
+    /// without a deadline), filling a gap with zeros; returns its new length.
     ///
     /// # Errors
-    /// [`StoreError::Full`] or [`StoreError::TooLong`], and then nothing has changed.
+    /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
     pub fn write_at(
         &mut self,
         db: Db,

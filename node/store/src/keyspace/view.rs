@@ -137,7 +137,7 @@ impl<'a> View<'a> {
     /// Looks a key up, whether or not its deadline has passed.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     #[inline]
     pub fn get(&self, db: Db, key: &Key<'_>) -> Result<Option<Record<'a>>> {
         let root = self.trie_of(db, key.slot)?;

@@ -36,11 +36,10 @@ pub(super) fn split_cursor(cursor: u64) -> (u64, u64) {
 
 impl<'a> View<'a> {
     /// Shows `visit` the keys from `cursor` (0 begins) on, in hash order, leaf by leaf; after a
-    /// leaf in which `visit` said `false` it stops. Returns the cursor to go on from, 0 at the
-    /// end.
+    /// leaf in which `visit` said `false` it stops. Returns the cursor to go on from, 0 at the end.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn scan(&self, db: Db, cursor: u64, visit: &mut Visit<'_, 'a>) -> Result<u64> {
         let (mut slot, mut from) = split_cursor(cursor);
         let mut go_on = true;
@@ -69,7 +68,7 @@ impl<'a> View<'a> {
     /// One key of the leaf around `cursor` or the first behind it: a cheap sample.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn sample(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
         let mut slot = if db.is_flat() { 0 } else { cursor >> CURSOR_HASH_BITS };
         // In whatever slot: in few that hold many keys each, the first of all would always be drawn.
@@ -87,11 +86,12 @@ impl<'a> View<'a> {
         drawn.map(|entry| Record::read(self.mem, entry)).transpose()
     }
 
-    /// Shows `visit` the keys of some leaves from `cursor` on, with their hashes, in no order. Returns the cursor to go
-    /// on from, 0 at the end. A key may be shown again, if leaves were joined in between.
+    /// Shows `visit` the keys of some leaves from `cursor` on, with their hashes, in no order.
+    /// Returns the cursor to go on from, 0 at the end. A key may be shown again, if leaves were
+    /// joined in between.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn sweep(
         &self,
         db: Db,
@@ -214,11 +214,12 @@ impl<'a> View<'a> {
         Ok(None)
     }
 
-    /// A key drawn by `seed`: every key is as likely as any other. In a large database with one trie, the key is the
-    /// next one after a hash that is drawn, so a key after a wide gap is more likely.
+    /// A key drawn by `seed`: every key is as likely as any other. In a large database with one
+    /// trie, the key is the next one after a hash that is drawn, so a key after a wide gap is more
+    /// likely.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when something on the way is not what it should be.
+    /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn random(&self, db: Db, seed: u64) -> Result<Option<Record<'a>>> {
         let keys = self.len(db);
         if keys == 0 {

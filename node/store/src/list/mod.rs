@@ -149,7 +149,7 @@ pub(crate) fn value<'a>(mem: &'a Mem, item: Item<'a>) -> Result<Value<'a>> {
 /// with the last when `from` lies behind it), until it says `false`.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`]; what `visit` returns.
+/// [`StoreError::Corrupt`]; any error from `visit`.
 pub(crate) fn walk<'a>(
     mem: &'a Mem,
     root: Offset,

@@ -91,11 +91,11 @@ fn first_of<'a>(mem: &'a Mem, chunk: &Chunk) -> Result<&'a [u8]> {
     head(mem, chunk.first(mem)?)
 }
 
-/// Where an element stands. `judge` says how one of the list's stands to it. Nearly all entries of a stream are sought
-/// at its end, so the last chunk is looked at first.
+/// Where an element stands. `judge` says how one of the list's stands to it. Nearly all entries of
+/// a stream are sought at its end, so the last chunk is looked at first.
 ///
 /// # Errors
-/// [`crate::StoreError::Corrupt`]; what `judge` returns.
+/// [`crate::StoreError::Corrupt`]; any error from `judge`.
 pub(crate) fn seek<'a>(
     mem: &'a Mem,
     root: Offset,

@@ -21,34 +21,34 @@ pub trait LogMedium: Send + Sync {
     /// Names of the files there, in no order.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Makes a file of `bytes` zeros with space allocated to them, `head` at its front. All of that
     /// is durable when this returns; the name need not be until [`sync_dir`](Self::sync_dir). An
     /// older file of that name goes.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn create(&self, name: &str, bytes: u64, head: &[u8]) -> io::Result<Arc<dyn LogFile>>;
     /// Opens a file that is there.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn open(&self, name: &str) -> io::Result<Arc<dyn LogFile>>;
     /// Renames a file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Returns once created, renamed and removed names are durable, here and beside this directory.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
@@ -57,17 +57,17 @@ pub trait LogFile: Send + Sync {
     /// Its length in bytes, as the directory says.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn len_bytes(&self) -> io::Result<u64>;
     /// Fills `into` from `offset`.
     ///
     /// # Errors
-    /// The system's; an unexpected end of file when the range is not there.
+    /// Any I/O error; an unexpected end of file when the range is not there.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// Stores `bytes` at `offset`, within the file's length.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Returns once everything that this thread wrote before is durable. It promises nothing of what
     /// others wrote, an earlier process among them.
@@ -135,7 +135,7 @@ impl DirMedium {
     /// The directory `dir`, made when it is missing.
     ///
     /// # Errors
-    /// The system's.
+    /// Any I/O error.
     pub(crate) fn new(dir: &Path, access: Access) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         Ok(Self { dir: dir.to_owned(), access })

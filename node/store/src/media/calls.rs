@@ -17,7 +17,7 @@ const TRIES_A_PAGE: u32 = 1000;
 /// Makes a system call until no signal interrupts it.
 ///
 /// # Errors
-/// The system's; never [`ErrorKind::Interrupted`].
+/// Any I/O error; never [`ErrorKind::Interrupted`].
 pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -42,16 +42,17 @@ pub fn try_lock(file: &File) -> Result<(), TryLockError> {
 /// Whether there is something at `path`. [`Path::exists`] says no when it cannot be told.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub(crate) fn exists(path: &Path) -> io::Result<bool> {
     uninterrupted(|| path.try_exists())
 }
 
-/// Gives a range of a mapped file its space, whose length stays: a store into a hole that finds none would end
-/// the process. A file system that cannot reserve space, such as NFS, is only asked whether it has enough.
+/// Gives a range of a mapped file its space, whose length stays: a store into a hole that finds
+/// none would end the process. A file system that cannot reserve space, such as NFS, is only asked
+/// whether it has enough.
 ///
 /// # Errors
-/// The system's. [`ErrorKind::Interrupted`] only where signals never let it do anything.
+/// Any I/O error. [`ErrorKind::Interrupted`] only where signals never let it do anything.
 pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let reserved = in_pieces(offset, len, |offset, len| {
         // SAFETY: a plain system call on an owned descriptor.

@@ -279,7 +279,7 @@ fn open_rw(path: &Path) -> Result<File> {
 /// What the pages of files in `dir` are: a file without a name is made there and asked.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub(crate) fn kind_in(dir: &Path) -> std::io::Result<Kind> {
     let unnamed = OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).open(dir);
     match unnamed {
@@ -293,7 +293,7 @@ pub(crate) fn kind_in(dir: &Path) -> std::io::Result<Kind> {
 /// Bytes that an ordinary user may still write in `dir`.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub(crate) fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
     let stat = statfs(&File::open(dir)?)?;
     // Some file systems of memory know no bound, and say so with zeros.

@@ -147,12 +147,11 @@ impl Committer {
         self.last.write(&self.mem, self.copy)
     }
 
-    /// Wipes what interrupted commits left in the records of up to `extents` extents; says
-    /// whether there are more. What remains is listed in the superblock, so this may take its
-    /// time.
+    /// Wipes what interrupted commits left in the records of up to `extents` extents; says whether
+    /// there are more. What remains is listed in the superblock, so this may take its time.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when a record lies outside the pool.
+    /// [`crate::StoreError::Corrupt`] when a record is outside the pool.
     pub fn sweep(&mut self, extents: u64) -> Result<bool> {
         let stop = self.unswept.saturating_sub(extents);
         let (epoch, voids) = (self.last.epoch, self.last.voids.clone());

@@ -28,7 +28,7 @@ impl Store {
     /// does.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the records of an extent are damaged.
+    /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt.
     pub fn look_for_room(&mut self, demand: &Demand, spare: Spare) -> Result<bool> {
         let is_over_limit = !self.room_for(0);
         self.heap.alloc.look_for_room(demand, spare, is_over_limit)

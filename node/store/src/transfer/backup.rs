@@ -102,7 +102,7 @@ impl BackupAbout {
     /// Reads those.
     ///
     /// # Errors
-    /// They are damaged, or a newer build's.
+    /// They are corrupt, or a newer build's.
     pub fn decode(bytes: &[u8; header::LEN]) -> Result<BackupAbout, BackupError> {
         let mut plain = *bytes;
         plain[header::CRC..header::CRC + 4].fill(0);

@@ -63,7 +63,7 @@ impl Export {
     ///
     /// # Errors
     /// [`TransferError::Replaced`] when it is another store; [`TransferError::Store`] when a slab
-    /// record is damaged.
+    /// record is corrupt.
     pub fn gather(&self, store: &Store, chunk: &mut Chunk) -> Result<bool> {
         if !Arc::ptr_eq(&store.heap.mem, self.mem()) {
             return Err(TransferError::Replaced);
@@ -78,7 +78,7 @@ impl Export {
     /// The chunk as it is sent, its blocks verified. Needs no lock.
     ///
     /// # Errors
-    /// [`TransferError::Store`] when a block is damaged: what is sent must be whole.
+    /// [`TransferError::Store`] when a block is corrupt: what is sent must be whole.
     pub fn seal(&self, chunk: Chunk) -> Result<Vec<u8>> {
         let number = chunk.end / SLABS_PER_CHUNK - 1;
         let bytes = chunk.builder.finish(self.head_crc);

@@ -159,7 +159,7 @@ fn find_in_leaf<E: Entries>(
 /// Looks a key up below the pointer `root`; returns its entry.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when a node on the way is not what it should be.
+/// [`StoreError::Corrupt`] when a node on the path is corrupt.
 #[inline]
 pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<Option<Offset>> {
     let (mut word, mut depth, mut k) = (root, 0, 0);
@@ -183,11 +183,11 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
     }
 }
 
-/// Starts fetching the next node on the way to `hash` and returns where to go on: interleaving
-/// the steps of many keys hides their cache misses. `None` when the leaf's entry is on its way.
+/// Starts fetching the next node on the way to `hash` and returns where to go on: interleaving the
+/// steps of many keys hides their cache misses. `None` when the leaf's entry is on its way.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when a node on the way is not what it should be.
+/// [`StoreError::Corrupt`] when a node on the path is corrupt.
 #[inline(always)]
 pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
     match Pointer::of(at.word)? {
@@ -259,7 +259,7 @@ impl EntryAt {
     /// Writes the entry. A place from [`upsert`] must be filled before the trie is touched again.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when it lies outside the pool.
+    /// [`StoreError::Corrupt`] when it is outside the pool.
     #[inline(always)]
     pub fn fill(self, heap: &mut Heap, entry: Offset) -> Result<()> {
         heap.set(self.word, entry | u64::from(self.tag) << OFFSET_BITS)
@@ -352,7 +352,7 @@ fn first_in_leaf(heap: &mut Heap, branch: Branch, hash: u64) -> Result<EntryAt> 
 /// words of its entries.
 ///
 /// # Errors
-/// [`StoreError::Full`]; what `visit` returns.
+/// [`StoreError::Full`]; any error from `visit`.
 pub(crate) fn own_path(
     heap: &mut Heap,
     root: Cell,

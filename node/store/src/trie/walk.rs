@@ -24,7 +24,7 @@ pub enum Position {
 /// (in no order), and says whether to go on. Returns where the next walk should begin.
 ///
 /// # Errors
-/// [`crate::StoreError::Corrupt`] when a node is not what it should be; what `visit` returns.
+/// [`crate::StoreError::Corrupt`] when a node is corrupt; any error from `visit`.
 pub fn visit_from(
     mem: &Mem,
     root: u64,
@@ -52,7 +52,7 @@ pub fn visit_from(
 /// on the way, the leaf included.
 ///
 /// # Errors
-/// [`crate::StoreError::Corrupt`] when a node is not what it should be.
+/// [`crate::StoreError::Corrupt`] when a node is corrupt.
 #[inline]
 pub(crate) fn leaf_at(
     mem: &Mem,
@@ -184,7 +184,7 @@ pub struct Node {
 /// Reads the node that `pointer` leads to; `None` where there is none.
 ///
 /// # Errors
-/// [`crate::StoreError::Corrupt`] when the node is not what it should be.
+/// [`crate::StoreError::Corrupt`] when the node is corrupt.
 pub fn node(mem: &Mem, pointer: u64) -> Result<Option<Node>> {
     match Pointer::of(pointer)? {
         Pointer::Nothing => Ok(None),
