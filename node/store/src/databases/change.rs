@@ -1,4 +1,5 @@
-//! Changing root blocks. Every change of a database's keys passes [`Store::within`], which keeps the table right.
+//! Root block updates. Every change to a database's keys goes through [`Store::within`], which
+//! keeps the table consistent.
 
 use super::facts::role_at;
 use super::{Due, Facts, Role, States, TableSums, Unsettled, fixed_len, place_of, state_len};
@@ -13,16 +14,16 @@ pub(crate) struct Entered {
     pub(crate) db: Db,
     /// Its root block, which is owned.
     pub(crate) at: Offset,
-    /// The earliest deadline that the change has given.
+    /// The earliest expiry time set by the change.
     pub(crate) due_ms: u64,
-    /// The bytes by which it has changed the artifacts that keys name.
+    /// Change in the total size of referenced artifacts.
     pub(crate) file_bytes: i64,
     before: TableSums,
     unsorted: u64,
 }
 
 impl Store {
-    /// Has `change` change the keys of a database, or its derived data. It may change no other database.
+    /// Runs `change` on one database's keys or derived data. It must not modify any other database.
     #[inline]
     pub(crate) fn within<T, E: From<StoreError>>(
         &mut self,
@@ -64,7 +65,7 @@ impl Store {
         if unsorted == 0 && word(self, state::UNSORTED)? != 0 {
             self.unsettle(place_of(db))?;
         }
-        // Deadlines of the databases 0 to 15 are looked for without the table.
+        // Expiry in databases 0 to 15 does not use the table.
         if due_ms != u64::MAX && db.is_in_table() && !role_at(&self.heap.mem, at)?.is_frozen() {
             self.hasten(db, due_ms)?;
         }
@@ -77,7 +78,7 @@ impl Store {
         crate::View { known: (db, at), ..self.view() }
     }
 
-    /// Has `change` change blocks that belong to no fork, whatever their birth.
+    /// Runs `change` on blocks that belong to no fork, regardless of their birth epoch.
     pub(crate) fn apart<T>(&mut self, change: impl FnOnce(&mut Store) -> Result<T>) -> Result<T> {
         let shared_upto = std::mem::take(&mut self.heap.shared_upto);
         let done = change(self);
@@ -85,12 +86,12 @@ impl Store {
         done
     }
 
-    /// Notes in the owned root block at `at` which blocks of its forks the database has given up.
+    /// Records the fork blocks that the database has released in its owned root block at `at`.
     pub(crate) fn note_left(&mut self, at: Offset) -> Result<()> {
         let pile = Pile::of_state(Cell::new(at, state::LEFT), 0);
         while let Some(block) = self.heap.left.pop() {
             if let Err(error) = self.push_tree(pile, block, dropped::BLOCK) {
-                // They leak. On the list of the next database they would be freed too early.
+                // Leak them. On the next database's list they would be freed too early.
                 self.heap.left.clear();
                 return Err(error);
             }
@@ -98,7 +99,7 @@ impl Store {
         Ok(())
     }
 
-    /// Owns the table, which is made where there is none; returns one of its words.
+    /// Owns the table, creating it if needed, and returns one of its words.
     pub(crate) fn own_table(&mut self, word: usize) -> Result<Cell> {
         let cell = Cell::new(self.own_root()?, root::TABLE);
         if self.heap.get(cell)? == 0 {
@@ -109,7 +110,7 @@ impl Store {
         Ok(Cell::new(self.heap.own_at(cell, table::LEN)?, word))
     }
 
-    /// Owns the root block or fork at a place. Only blocks of this epoch lead to a block of this epoch.
+    /// Owns the root block or fork at a table key. If it is already owned, so are its ancestors.
     pub(crate) fn own_state(&mut self, place: u64) -> Result<Option<Offset>> {
         let Some(at) = self.view().state_at(place)? else { return Ok(None) };
         if self.heap.stays(at)? {
@@ -122,7 +123,7 @@ impl Store {
         Ok(Some(copy))
     }
 
-    /// Has a place lead to a new block of `len` bytes, or frees that.
+    /// Points a table key at a new block of `len` bytes. Frees the block on error.
     pub(super) fn put_in_table(&mut self, place: u64, at: Offset, len: usize) -> Result<()> {
         let put = self
             .own_table(table::BLOCKS)
@@ -133,7 +134,7 @@ impl Store {
         put.map(drop)
     }
 
-    /// Takes the owned block at a place out of the table, and frees it.
+    /// Removes an owned block from the table and frees it.
     pub(super) fn take_from_table(&mut self, place: u64, at: Offset) -> Result<()> {
         let tree = self.own_table(table::BLOCKS)?;
         States::remove(&mut self.heap, tree, &[place])?;
@@ -142,7 +143,7 @@ impl Store {
         self.heap.free(at, state_len(&self.heap.mem, at)?)
     }
 
-    /// Owns the root block of a database, which is made where there is none.
+    /// Owns a database's root block, creating it if needed.
     pub(crate) fn own_block(&mut self, db: Db) -> Result<Offset> {
         match &self.entered {
             Some(entered) if entered.db == db => Ok(entered.at),
@@ -165,7 +166,8 @@ impl Store {
         Ok(at)
     }
 
-    /// Has the root say whether one of the databases 0 to 15 has a root block. The root must be owned.
+    /// Records in the data root whether one of the databases 0 to 15 has a root block. The root
+    /// must be owned.
     fn mark_classic(&mut self, db: Db, has_block: bool) -> Result<()> {
         if db.is_in_table() {
             return Ok(());
@@ -175,7 +177,7 @@ impl Store {
         self.heap.set(cell, if has_block { others | bit } else { others })
     }
 
-    /// Changes the sums of the table and of the family by what a database counts as now, and counted as before.
+    /// Applies the change in a database's totals to the table and to its family.
     pub(super) fn recount(&mut self, db: Db, before: TableSums, after: TableSums) -> Result<()> {
         if before == after {
             return Ok(());
@@ -214,8 +216,8 @@ impl Store {
         if is_nothing { self.forget_db(db) } else { Ok(()) }
     }
 
-    /// Deletes a database with its rules, in O(1). Its relatives must have gone before the first of
-    /// a family does.
+    /// Deletes a database and its rules in O(1). A family's first database must be deleted after
+    /// its relatives.
     ///
     /// # Errors
     /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
@@ -246,7 +248,7 @@ impl Store {
             self.drop_tree(Pile::LIVE, self.heap.get(cell)? & OFFSET_MASK, dropped::TABLE)?;
             self.heap.set(cell, 0)?;
         }
-        // These come later on the list, so they are taken apart before their forks.
+        // Pushed later, so they are freed before their forks.
         for (db, since) in Db::classic().zip(since) {
             self.drop_row(db.derived(), since)?;
             self.drop_row(db, since)?;
@@ -254,7 +256,7 @@ impl Store {
         Ok(())
     }
 
-    /// Has a database's root block say this. A block that is there keeps its role and its name.
+    /// Writes a database's metadata. An existing root block keeps its role and name.
     ///
     /// # Errors
     /// [`StoreError::TooLong`] for the name; as [`Store::forget_db`].
@@ -277,7 +279,7 @@ impl Store {
         self.recount(db, before, self.view().tally(db)?)
     }
 
-    /// Notes that a database was used, if it has a root block; returns for how long it stays now, or 0.
+    /// Updates the last-used time of a database with a root block. Returns its TTL in ms, or 0.
     ///
     /// # Errors
     /// As [`Store::forget_db`].
@@ -287,7 +289,7 @@ impl Store {
         self.heap.get(Cell::new(at, state::TTL_MS))
     }
 
-    /// Has a database be due at that time at the latest.
+    /// Moves a database's due time to `due_ms`, unless it is already earlier.
     ///
     /// # Errors
     /// As [`Store::forget_db`].
@@ -298,7 +300,7 @@ impl Store {
         }
     }
 
-    /// Has a database that has a root block be due at that time, or never.
+    /// Sets or clears the due time of a database with a root block.
     ///
     /// # Errors
     /// As [`Store::forget_db`].
@@ -319,7 +321,7 @@ impl Store {
         self.heap.set(Cell::new(at, state::DUE_MS), due_ms)
     }
 
-    /// Has the background look at a place.
+    /// Queues background work for a table key.
     pub(super) fn unsettle(&mut self, place: u64) -> Result<()> {
         let tree = self.own_table(table::UNSETTLED)?;
         Unsettled::insert(&mut self.heap, tree, &[place], &[]).map(drop)

@@ -1,4 +1,4 @@
-//! The facts of a database as a whole, and the walks through all of them.
+//! Per-database metadata, and iteration over databases.
 
 use cairn_protocol::database::MEMBERS;
 
@@ -9,18 +9,18 @@ use crate::keyspace::{Db, View};
 use crate::layout::pool::{OFFSET_BITS, OFFSET_MASK, root, state, table};
 use crate::persist::Mem;
 
-/// How a database came to be.
+/// How a database was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Role {
-    /// A client has written to it. It goes when it is empty.
+    /// Created by a write, and removed when empty.
     #[default]
     Plain,
-    /// It was made from another, and stays until it is forgotten.
+    /// Forked from another database. Exists until it is deleted.
     Branch,
-    /// The same, and nothing writes to it.
+    /// Like a branch, but read-only.
     Snapshot,
-    /// The state of a branch at its fork, or at its last merge. It has the number after the branch's, and its origin is
-    /// the database that the branch merges into. No client sees it, and no sum counts it.
+    /// A branch's merge base: its state at the fork or the last merge. It has the number after the
+    /// branch's, and its origin is the merge target. Invisible to clients and excluded from totals.
     Base,
 }
 
@@ -31,22 +31,22 @@ impl Role {
     }
 }
 
-/// How often a database takes a snapshot by itself.
+/// A database's automatic snapshot schedule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Schedule {
     /// The period, below 2^22; 0 is never.
     pub seconds: u32,
-    /// How many of these snapshots stay, below 2^10.
+    /// Number of these snapshots to keep, below 2^10.
     pub keep: u16,
 }
 
 impl Schedule {
-    /// The form that the pool and the log have.
+    /// Encodes the schedule for the pool and the log.
     pub const fn to_bits(self) -> u32 {
         self.seconds << 10 | self.keep as u32
     }
 
-    /// Reads that form.
+    /// Decodes a schedule.
     pub const fn from_bits(bits: u32) -> Schedule {
         Schedule { seconds: bits >> 10, keep: (bits % (1 << 10)) as u16 }
     }
@@ -57,39 +57,39 @@ impl Schedule {
     }
 }
 
-/// An operator's rules for a database. The store keeps the rules, and the engine follows them. 0 stands for none.
+/// Operator settings for a database, stored here and enforced by the engine. 0 means unset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// For how long the database stays after its last use.
+    /// Idle time after which the database is deleted.
     pub ttl_ms: u64,
-    /// The limit of the family's content.
+    /// Memory limit for the family.
     pub limit_bytes: u64,
-    /// Which keys make room under that limit.
+    /// Eviction policy for that limit.
     pub policy: u8,
     /// How many snapshots each database of the family keeps.
     pub keep: u16,
     /// One more than the number of branches that the family may have.
     pub branches_below: u16,
-    /// The snapshots that the database takes by itself.
+    /// Automatic snapshot schedule.
     pub schedule: Schedule,
 }
 
-/// The facts in a database's root block. All replicas agree on them.
+/// The metadata in a database's root block. Identical on all replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// How it came to be.
+    /// How it was created.
     pub role: Role,
     /// The name of a snapshot, or of a branch that has one.
     pub name: Vec<u8>,
     /// The member of the family that a snapshot or a branch was made from.
     pub origin: u64,
-    /// When that was.
+    /// Creation time of a snapshot or branch.
     pub made_ms: u64,
-    /// When it was last used, as far as the log knows.
+    /// Last use recorded in the log.
     pub used_ms: u64,
-    /// The content that a branch began with. The limits count only what it has beyond that.
+    /// A branch's initial content size. Limits count only the excess.
     pub inherited_bytes: u64,
-    /// In the first of a family: the number to try for the next snapshot or branch.
+    /// In a family's first database: the number to try for the next snapshot or branch.
     pub next_member: u64,
     /// The operator's rules.
     pub rules: Rules,
@@ -98,13 +98,13 @@ pub struct Facts {
 /// Sums over the databases that have no row in the root. Snapshots count only in `snapshots`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TableSums {
-    /// How many there are.
+    /// Number of databases.
     pub databases: u64,
     /// Their snapshots, and those of the databases 0 to 15.
     pub snapshots: u64,
     /// Their keys.
     pub keys: u64,
-    /// Those of them that have a deadline.
+    /// Keys with a TTL.
     pub expires: u64,
     /// Their size under the memory limit.
     pub bytes: u64,
@@ -113,7 +113,7 @@ pub struct TableSums {
 }
 
 impl TableSums {
-    /// Where the table has each.
+    /// Word index of each total in the table.
     pub(super) const WORDS: [usize; 6] = [
         table::DATABASES,
         table::SNAPSHOTS,
@@ -153,7 +153,7 @@ pub(super) fn role_at(mem: &Mem, at: Offset) -> Result<Role> {
 }
 
 impl Facts {
-    /// The words of a root block that hold the facts, each with its index.
+    /// Encodes the metadata as (index, word) pairs of a root block.
     pub(super) fn words(&self) -> [(usize, u64); 7] {
         let Rules { ttl_ms, limit_bytes, policy, keep, branches_below, schedule } = self.rules;
         let counts = u64::from(keep) | u64::from(branches_below) << 16;
@@ -175,7 +175,7 @@ impl<'a> View<'a> {
     fn table_pointer(&self) -> u64 {
         match self.root {
             0 => 0,
-            // Opening the pool has checked that the root lies in it.
+            // Opening the pool checked that the root is in bounds.
             root => self.mem.word(Cell::new(root, root::TABLE).at).unwrap_or(0),
         }
     }
@@ -191,8 +191,8 @@ impl<'a> View<'a> {
         self.mem.word(Cell::new(at, word).at)
     }
 
-    /// False for the hidden database, and for one of the databases 0 to 15 that has no root block. Those cost a writer
-    /// one look at the root.
+    /// False for the hidden database, and for databases 0 to 15 without a root block. For those, a
+    /// writer reads only the root.
     #[inline]
     pub fn may_have_block(&self, db: Db) -> bool {
         match db.of_keys() {
@@ -201,7 +201,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The root block or fork at a place of the table.
+    /// The root block or fork at a table key.
     pub(crate) fn state_at(&self, place: u64) -> Result<Option<Offset>> {
         let found = States::get(self.mem, self.table_word(table::BLOCKS)?, &[place])?;
         found.map(|[at]| state_len(self.mem, at).map(|_| at)).transpose()
@@ -217,13 +217,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same view, for many looks at one database: its root block is looked up once.
+    /// Returns a view that caches one database's root block, for repeated access.
     #[must_use]
     #[inline]
     pub fn knowing(self, db: Db) -> View<'a> {
         match self.block_of(db.of_keys()) {
             Ok(at) => View { known: (db.of_keys(), at.unwrap_or(0)), ..self },
-            // The next look meets the damage.
+            // The next access reports the corruption.
             Err(_) => self,
         }
     }
@@ -240,12 +240,12 @@ impl<'a> View<'a> {
     /// replicas.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the table is corrupt on the way to the database.
+    /// [`StoreError::Corrupt`] if the table is corrupt on the path to the database.
     pub fn shared_upto(&self, db: Db) -> Result<u64> {
         self.block_word(db, state::PARENT_EPOCH)
     }
 
-    /// How a database came to be; None without a root block.
+    /// Returns a database's role, or `None` without a root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -253,7 +253,7 @@ impl<'a> View<'a> {
         self.block_of(db)?.map(|at| role_at(self.mem, at)).transpose()
     }
 
-    /// When a database was last used, and for how long it stays after that; None without a root block.
+    /// Returns a database's last-used time and TTL, or `None` without a root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -263,7 +263,7 @@ impl<'a> View<'a> {
         Ok(Some((word(state::USED_MS)?, word(state::TTL_MS)?)))
     }
 
-    /// The facts in a database's root block; None without one.
+    /// Returns a database's metadata, or `None` without a root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -300,7 +300,7 @@ impl<'a> View<'a> {
         Ok(self.facts(base)?.filter(|facts| facts.role == Role::Base).map(|facts| (base, facts)))
     }
 
-    /// When a database is due, if ever.
+    /// Returns when a database next needs maintenance, if ever.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -336,7 +336,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// How many relatives a family's first database has, and what they count as.
+    /// Returns the number and accounted size of the relatives of a family's first database.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -354,7 +354,7 @@ impl<'a> View<'a> {
         Ok(view.whole_bytes(db.family()).saturating_add(view.relatives(db)?.1))
     }
 
-    /// The table's sums. Damage is told by whoever goes into the table.
+    /// Returns the table's totals. Corruption reads as 0; other table accesses report it.
     pub fn totals(&self) -> TableSums {
         TableSums::of_words(TableSums::WORDS.map(|word| self.table_word(word).unwrap_or(0)))
     }
@@ -364,8 +364,8 @@ impl<'a> View<'a> {
         Db::classic().map(|db| self.len(db)).fold(self.totals().keys, u64::saturating_add)
     }
 
-    /// Shows `visit` the databases that have a root block, from a [cursor](cursor_of) on, until it
-    /// returns false. It gets a view that knows the database.
+    /// Visits the databases that have a root block, from a [cursor](cursor_of) on, until `visit`
+    /// returns false. The view passed to it caches that database's root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`]; any error from `visit`.
@@ -400,7 +400,7 @@ impl<'a> View<'a> {
         found.map(|(_, [at])| self.number_at(at)).transpose()
     }
 
-    /// The next database in a walk through all that clients write to: 0 to 15, then those of the table.
+    /// Returns the next client-writable database: 0 to 15, then those in the table.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -432,7 +432,7 @@ impl<'a> View<'a> {
         Ok(members)
     }
 
-    /// A database with a root block, drawn by `seed`.
+    /// Picks a random database with a root block.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -444,7 +444,7 @@ impl<'a> View<'a> {
         found.map(|(_, [at], _)| self.number_at(at)).transpose()
     }
 
-    /// The databases that are due at `now_ms`, the earliest first, and `most` at most.
+    /// Returns up to `most` databases that are due at `now_ms`, earliest first.
     ///
     /// # Errors
     /// As [`View::shared_upto`].

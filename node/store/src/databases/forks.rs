@@ -1,17 +1,20 @@
-//! Databases that share blocks. A snapshot, a branch and a rollback are all one thing: a database begins anew with
-//! the state of another.
+//! Block sharing between databases. Snapshot, branch and rollback are all one operation: a database
+//! takes on the state of another.
 //!
-//! That state becomes a *fork*, and both databases are its children. Forks have no names, and make trees whose leaves
-//! are databases. A block of a state was either written after the parent's epoch, and then belongs to this state, or
-//! the parent sees it too. So a block's birth says whose it is, and no block has a count of references.
+//! That state becomes an unnamed *fork*, with both databases as its children. Forks form trees
+//! whose leaves are databases. A block born after the parent's epoch belongs to the child; any
+//! older block is shared with the parent. So the birth epoch determines ownership, and no reference
+//! counts are needed.
 //!
-//! Each state has a list of what its parent sees and it does not. Two rules free what nobody sees any more:
+//! Each state lists the parent's blocks that it has released. Two rules free unreferenced blocks:
 //!
-//! - A fork without children frees its own blocks, and goes. A deleted database becomes such a fork.
-//! - A fork with one child goes too. Of the child's list, the blocks that belonged to the fork are freed, and the older
-//!   ones join the fork's list, which the child takes over.
+//! - A fork without children frees its own blocks and is removed. A deleted database becomes such a
+//!   fork.
+//! - A fork with one child is removed too. Blocks on the child's list that belonged to the fork are
+//!   freed; older ones join the fork's list, which the child inherits.
 //!
-//! Both are applied in the background, a few blocks at a time. So replicas differ in their forks, which no client sees.
+//! Both run incrementally in the background, so forks may differ between replicas, invisibly to
+//! clients.
 
 use super::{Unsettled, place_of};
 use crate::error::{Result, StoreError};
@@ -20,12 +23,12 @@ use crate::keyspace::{Db, Pile, trees_of_row, word_of};
 use crate::layout::pool::{OFFSET_MASK, dropped, kind, root, state, table};
 use crate::pool::Store;
 
-/// Pieces of a list that are sorted in one step: the way to its state is gone once for them.
+/// List entries processed per step, to amortize the lookup of their state.
 const SORTED_AT_ONCE: usize = 2;
-/// The words of a state that say where it descends from.
+/// The words of a state that describe its ancestry.
 const DESCENT: [usize; 4] = [state::PARENT, state::PARENT_EPOCH, state::LEFT, state::UNSORTED];
 
-/// The keys of a database and where they descend from, on their way to another place.
+/// A database's rows and ancestry, detached for moving to another block.
 #[derive(Clone, Copy, Default)]
 struct State {
     rows: [[u64; root::ROW_WORDS]; 2],
@@ -58,13 +61,13 @@ impl Holder {
 }
 
 impl Store {
-    /// Has `to` begin anew with all that `from` has, in O(1). Both are of one family.
+    /// Replaces the contents of `to` with those of `from`, in O(1). Both must be in one family.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when even the reserve is exhausted; [`StoreError::Corrupt`].
+    /// [`StoreError::Full`] if even the reserve is exhausted; [`StoreError::Corrupt`].
     ///
     /// # Panics
-    /// During a trial.
+    /// During speculative execution.
     pub fn fork_db(&mut self, from: Db, to: Db) -> Result<()> {
         if from == to {
             return Ok(());
@@ -119,7 +122,7 @@ impl Store {
         self.tidy(b)
     }
 
-    /// Leaves a database without keys and without a parent. The sums are the caller's.
+    /// Clears a database's keys and parent. The caller updates the totals.
     pub(super) fn discard_state(&mut self, db: Db) -> Result<()> {
         let holder = self.holder_of(db)?;
         let descent = DESCENT.into_iter().map(|word| self.heap.get(holder.cell(word)));
@@ -150,7 +153,7 @@ impl Store {
         Ok(Holder { place: place_of(db), at, rows })
     }
 
-    /// The root block or fork at a place that another names.
+    /// Owns a root block or fork that another one references, and so must exist.
     fn own_named(&mut self, place: u64) -> Result<Holder> {
         let missing = StoreError::corrupt("a fork whose parent or child is missing", self.root);
         Ok(Holder::of_block(place, self.own_state(place)?.ok_or(missing)?))
@@ -170,7 +173,7 @@ impl Store {
         self.heap.set(cell, 0).map(|()| word)
     }
 
-    /// Takes the state out of its holder, which is no child any more then.
+    /// Takes the state out of its holder, detaching the holder from its parent.
     fn take_state(&mut self, holder: Holder) -> Result<State> {
         let mut state = State {
             parent: self.take_word(holder.cell(state::PARENT))?,
@@ -205,7 +208,8 @@ impl Store {
         self.count_child(state.parent, holder.place, true)
     }
 
-    /// Tells a fork that a child comes or goes; 0 is no fork. When one child is left, the XOR is its place.
+    /// Adds or removes a child of a fork; parent 0 is none. With one child left, the XOR is its
+    /// table key.
     fn count_child(&mut self, parent: u64, child: u64, comes: bool) -> Result<()> {
         if parent == 0 {
             return Ok(());
@@ -217,15 +221,15 @@ impl Store {
         self.heap.set(children, others ^ child)
     }
 
-    /// Whether background work waits in the table.
+    /// Whether the table has pending background work.
     pub(crate) fn has_unsettled(&self) -> bool {
         !self.are_forks_stuck
             && self.view().table_word(table::UNSETTLED).is_ok_and(|tree| tree != 0)
     }
 
-    /// Does a step of that work. If it meets damage, what the forks keep stays where it is.
+    /// Does one step of fork cleanup. On corruption, cleanup stops and the forks' blocks leak.
     pub(crate) fn settle_next(&mut self) -> Result<()> {
-        // Room was found before, and a step must not end in its middle.
+        // Space was checked earlier, and a step must not fail midway.
         let was_agreed = std::mem::replace(&mut self.heap.alloc.is_agreed, true);
         let settled = self.settle_first();
         self.heap.alloc.is_agreed = was_agreed;
@@ -258,7 +262,8 @@ impl Store {
         }
     }
 
-    /// Frees some of the unsorted blocks that belong to a state, and notes the older ones as left.
+    /// Processes part of a state's unsorted list: frees its own blocks and records older ones as
+    /// released.
     fn sort_some(&mut self, holder: Holder) -> Result<()> {
         let since = self.heap.get(holder.cell(state::PARENT_EPOCH))?;
         let unsorted = Pile::of_state(holder.cell(state::UNSORTED), since);
@@ -271,7 +276,7 @@ impl Store {
         Ok(())
     }
 
-    /// Has a fork without children give up its trees, and removes it once they are sorted.
+    /// Drops a childless fork's trees, and removes the fork once they are processed.
     fn take_apart(&mut self, fork: Holder) -> Result<()> {
         self.drop_rows(fork, Pile::of_state(fork.cell(state::UNSORTED), 0))?;
         if self.heap.get(fork.cell(state::UNSORTED))? != 0 {
@@ -287,7 +292,8 @@ impl Store {
         self.take_from_table(fork.place, fork.at)
     }
 
-    /// Puts the only child of a fork in the fork's place. The child has each of the fork's blocks, or has it on a list.
+    /// Replaces a fork with its only child. The child references or lists each of the fork's
+    /// blocks.
     fn merge(&mut self, fork: Holder) -> Result<()> {
         let child = self.own_named(self.heap.get(fork.cell(state::CHILDREN_XOR))?)?;
         let left = self.heap.get(child.cell(state::LEFT))?;

@@ -1,4 +1,4 @@
-//! The counts that only a tenant's root blocks have: the bytes of its artifacts, and those of its history.
+//! Per-tenant counters in root blocks: artifact bytes and history bytes.
 
 use crate::error::Result;
 use crate::heap::Cell;
@@ -6,26 +6,27 @@ use crate::keyspace::{Db, View};
 use crate::layout::pool::state;
 use crate::pool::Store;
 
-/// The account of the bytes that only a tenant's snapshots and branches keep. All replicas agree on it.
+/// Accounting for the bytes retained only by a tenant's snapshots and branches. Identical on all
+/// replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct History {
-    /// They would keep so much if they shared nothing.
+    /// Upper bound: their size if they shared nothing.
     pub bytes_max: u64,
-    /// A leader has [weighed](View::weigh) them, and found so much.
+    /// Their size as last [measured](View::weigh) by a leader.
     pub weighed_bytes: u64,
-    /// All that writes may ever have replaced or deleted under them.
+    /// Cumulative bytes that writes may have replaced or deleted under them.
     pub replaced_bytes: u64,
-    /// The same at the moment of that weighing.
+    /// The value of `replaced_bytes` at the last measurement.
     pub weighed_at: u64,
 }
 
 impl History {
-    /// The bytes that were replaced since the weighing.
+    /// Bytes replaced since the last measurement.
     pub fn unweighed_bytes(&self) -> u64 {
         self.replaced_bytes.saturating_sub(self.weighed_at)
     }
 
-    /// The form that the pool has.
+    /// Encodes the counters for the pool.
     pub fn to_words(self) -> [u64; 4] {
         [self.bytes_max, self.weighed_bytes, self.replaced_bytes, self.weighed_at]
     }
@@ -36,7 +37,7 @@ impl View<'_> {
         if db.is_of_tenant() { self.block_word(db, word) } else { Ok(0) }
     }
 
-    /// The bytes of the artifacts that a database's keys name; 0 unless it is a tenant's.
+    /// Total size of the artifacts that a database's keys reference; 0 unless it is a tenant's.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -54,7 +55,7 @@ impl View<'_> {
         Ok(view.family_bytes(db)?.saturating_add(file_bytes))
     }
 
-    /// That of a database's family; all zeros unless it is a tenant's.
+    /// Returns the history counters of a database's family; all zeros unless it is a tenant's.
     ///
     /// # Errors
     /// As [`View::shared_upto`].
@@ -73,7 +74,8 @@ impl View<'_> {
 }
 
 impl Store {
-    /// Changes the account of a database's family, if that is a tenant's and has a root block.
+    /// Stores the history counters of a database's family, if it is a tenant's and has a root
+    /// block.
     ///
     /// # Errors
     /// As [`Store::forget_db`].
@@ -92,7 +94,7 @@ impl Store {
         self.count_files(db, bytes.wrapping_sub(self.view().file_bytes(db)?))
     }
 
-    /// Adds to the artifacts' bytes of a database that is not entered. The sums wrap.
+    /// Adds, wrapping, to the artifact bytes of a database that is not being modified.
     #[inline]
     pub(super) fn count_files(&mut self, db: Db, more: u64) -> Result<()> {
         if more == 0 || !db.is_of_tenant() {

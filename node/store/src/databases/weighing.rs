@@ -1,8 +1,9 @@
-//! Measures the blocks and files that only a family's snapshots and branches keep.
+//! Measures the blocks and files retained only by a family's snapshots and branches.
 //!
-//! Databases that share blocks are the leaves of a tree of [forks](super::forks). The first leaf counts with its whole
-//! content. Each other block was given up by a state on the way to that leaf, or belongs to a state off that way. So
-//! the work grows with the history, and not with the data. Replicas differ in their blocks, and so in the result.
+//! Databases that share blocks are the leaves of a tree of [forks](super::forks). The first leaf
+//! counts in full. Every other block was either released by a state on the path to that leaf, or
+//! belongs to a state off that path. So the cost is proportional to the history, not the data.
+//! Replicas have different blocks, and so different results.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use crate::heap::{Cell, Offset, head};
 use crate::keyspace::{Db, View, kind_of, trees_of_row};
 use crate::layout::pool::{OFFSET_MASK, dropped, state};
 
-/// The bytes that the root block and the fork of a snapshot, a branch or a base count as.
+/// Accounted size of the root block and fork of a snapshot, branch or base.
 pub const RELATIVE_BYTES: u64 = 512;
 
-/// The result of a weighing.
+/// The measured size of a family's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Weight {
     /// The bytes beyond [`View::live_bytes`].
@@ -27,7 +28,8 @@ pub struct Weight {
 }
 
 impl View<'_> {
-    /// Weighs the history of a database's family; None if that takes a look at more than `blocks_max` blocks.
+    /// Measures the history of a database's family. Returns `None` if that would visit more than
+    /// `blocks_max` blocks.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
@@ -101,7 +103,7 @@ impl Scale<'_> {
             self.blocks_left -= 1;
             let at = pointer & OFFSET_MASK;
             let birth = if at == 0 { 0 } else { head(mem, at)?.birth };
-            // No block leads to a newer one.
+            // No block points to a newer one.
             if birth > after
                 && let Some(piece) = self.view.piece(pointer, what)?
             {

@@ -1,8 +1,8 @@
-//! The short way to empty a slab: its keys are looked up by their names.
+//! Compaction fast path: empties a slab by looking up its keys.
 //!
-//! A walk costs as much as the pool is large, and frees no slab before its end. Lookups cost as much as they move,
-//! and free one slab after the other. They find the blobs of keys and the nodes above them in the first sixteen
-//! databases, which is nearly all of a usual cache. The rest is left to the walk.
+//! A walk costs time proportional to the pool, and frees no slab until it ends. Lookups cost only
+//! what they move, and free slabs one by one. They cover key blobs and their ancestor nodes in
+//! databases 0 to 15, which is nearly all of a typical cache. The walk handles the rest.
 
 use super::{Evacuated, any_leaving};
 use crate::blob::Record;
@@ -15,19 +15,19 @@ use crate::trie;
 
 /// Blocks of one step. The cache misses of their lookups overlap.
 const BLOCKS_A_STEP: usize = 16;
-/// Blocks on the way from a node down to a key, at most.
+/// Maximum depth followed from a node down to a key.
 const LEVELS: usize = 4;
 
-/// Where the lookups of a pass stand.
+/// Progress of the lookup phase.
 #[derive(Default)]
 pub(super) struct Lookups {
     next_slab: u64,
-    /// The blocks that are left of the slab before that one.
+    /// Remaining blocks of the current slab.
     blocks: Vec<Offset>,
 }
 
 impl Store {
-    /// Moves some blocks; false behind the last slab. `left` is the rest of the budget of blocks.
+    /// Moves some blocks. Returns false after the last slab. `left` is the remaining block budget.
     pub(super) fn look_up_next(
         &mut self,
         lookups: &mut Lookups,
@@ -74,7 +74,7 @@ impl Store {
         Some(Key { bytes: &[], slot, hash })
     }
 
-    /// Moves the nodes on the way to a key's leaf, and the blobs of that leaf, as far as they have to.
+    /// Moves the nodes on the path to a key's leaf, and that leaf's blobs, as needed.
     fn clear_way(&mut self, db: Db, key: &Key<'_>, done: &mut Evacuated) -> Result<()> {
         let (heap, mut is_leaving) = (&self.heap, false);
         let root = self.view().trie_of(db, key.slot)?;

@@ -1,16 +1,15 @@
-//! Evacuation: blocks are moved out of slabs that are nearly empty, so that the slabs become free,
-//! and out of the last extents, so that the file becomes shorter.
+//! Compaction: moves blocks out of nearly empty slabs to free them, and out of the last extents to
+//! shrink the file.
 //!
-//! A pass surveys the slabs, chooses and closes the emptiest ([`crate::alloc::victims`]), goes
-//! through the live data from the root down, and copies each block that lies in a chosen slab as
-//! any write copies it. What it leaves behind becomes free two commits later, like all that dies.
-//! Slabs that are not empty by then are opened again: a pass may miss what moved under its feet,
-//! and the next one finds it. Where room is short, a pass tries [lookups](lookup) first, and walks
-//! only if those leave most of its slabs.
+//! A pass surveys the slabs, marks the emptiest as victims ([`crate::alloc::victims`]), walks the
+//! live data from the root, and copies each block in a victim slab, just as a write would. Like any
+//! dead block, the old copy is freed two checkpoints later. Victims that are not empty by then are
+//! reopened: a pass may miss blocks that move concurrently, and the next one finds them. When space
+//! is low, a pass tries [lookups](lookup) first, and walks only if most victims remain.
 //!
-//! All of it is done in small steps between which anything may be written: the place where a pass
-//! stands is a slot, a hash or a rank, and a block is only a hint. Nothing of it is replicated, and nothing that
-//! is replicated depends on it. A crash at any point finds the committed state, as ever.
+//! A pass runs in small steps with arbitrary writes in between, so its position is a slot, hash or
+//! rank; block offsets are only hints. Compaction is not replicated and affects no replicated
+//! state. A crash at any point recovers the last checkpoint.
 
 mod lookup;
 mod table;
@@ -24,66 +23,67 @@ use crate::layout::pool::SLAB;
 use crate::pool::Store;
 use walk::Cursor;
 
-/// A pass begins when slabs hold this much more than what lives...
+/// A pass starts when slab usage exceeds this percentage of the live data.
 const TOO_MUCH_PERCENT: u64 = 120;
-/// ... and is to bring it down to this.
+/// Target slab usage, as a percentage of the live data.
 const WANTED_PERCENT: u64 = 108;
 /// Extents whose slabs are closed or opened in one step.
 const EXTENTS_A_STEP: u64 = 32;
-/// As a part of the limit: with less room left a pass begins sooner, and does more.
+/// With less free space than the limit divided by this, a pass starts sooner and compacts harder.
 const SHORT_PART: u64 = 8;
 const TOO_MUCH_PERCENT_IF_SHORT: u64 = 106;
 const WANTED_PERCENT_IF_SHORT: u64 = 102;
-/// So much of the pool is kept in free slabs, for what is written while a pass goes on.
+/// The capacity divided by this is kept in free slabs, for writes during a pass.
 const AHEAD_PART: u64 = 20;
 const TOO_MUCH_PERCENT_IF_PRESSED: u64 = 104;
-/// A pool that is longer than allowed gets another pass after so many epochs. One block at its end may have been in
-/// the way, and no figure shows when that has gone.
+/// Epochs between retries for a pool over capacity. A single block at its end may have prevented
+/// truncation, and no counter shows when it is gone.
 const RETRY_EPOCHS: u64 = 32;
 
-/// How a pass goes on.
+/// The status of a pass after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     /// There is more to do.
     More,
-    /// Commits have to free what has died first.
+    /// Waiting for checkpoints to free dead blocks.
     Waits,
-    /// It is over.
+    /// The pass has finished.
     Done,
 }
 
-/// What evacuation has done, for INFO.
+/// Compaction statistics, for INFO.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Evacuated {
     /// Passes that moved something.
     pub passes: u64,
-    /// Blocks moved, and their bytes.
+    /// Blocks moved.
     pub blocks: u64,
     /// Bytes of the blocks moved.
     pub bytes: u64,
-    /// Slabs that were to be emptied and were not: of blocks that moved meanwhile, or are damaged.
+    /// Victim slabs that were not emptied, because of concurrently moved or corrupt blocks.
     pub missed_slabs: u64,
-    /// Damaged blocks that were left where they are.
+    /// Corrupt blocks left in place.
     pub damaged: u64,
-    /// The first of them.
+    /// Offset of the first corrupt block.
     pub first_damaged_at: Option<u64>,
 }
 
-/// Evacuation of one pool: a pass under way, if any, and what passes have done.
+/// A pool's compaction state: the current pass, if any, and statistics.
 #[derive(Default)]
 pub struct Evacuation {
     stage: Stage,
     done: Evacuated,
     everything: bool,
-    /// The pool that the pass is in.
+    /// UUID of the pool being compacted.
     pool: [u8; 16],
-    /// What was there when the pass began.
+    /// The pool's usage when the pass began.
     began: Standing,
-    /// It was over before its end, for the sake of writers.
+    /// The pass ended early to leave space for writers.
     gave_way: bool,
-    /// It may serve as the last resort: what it empties finds its places in slabs that stay.
+    /// The pass is usable as a last resort: moved blocks fit in the surviving slabs.
     is_last_resort: bool,
-    /// It makes lookups. A walk from this cursor follows if more than so many slabs are left.
+    /// Set during the lookup phase: the cursor for a full walk, which follows if more than this
+    /// many victims remain.
     walk: Option<(Box<Cursor>, u64)>,
 }
 
@@ -94,13 +94,13 @@ enum Stage {
     Surveys(Survey),
     Closes(Choice, u64),
     Walks(Box<Cursor>),
-    /// The epoch that must be committed, and not be the fall-back any more.
+    /// The epoch that must be checkpointed and no longer be the fallback.
     Drains(u64),
     Opens(u64),
 }
 
 impl Evacuation {
-    /// Passes that move all that can be moved, whatever that gains: for tests.
+    /// For tests: every pass moves all movable blocks, regardless of gain.
     pub fn of_everything() -> Evacuation {
         Evacuation { everything: true, ..Evacuation::default() }
     }
@@ -110,20 +110,20 @@ impl Evacuation {
         !matches!(self.stage, Stage::Idle)
     }
 
-    /// What passes have done.
+    /// Returns the cumulative statistics.
     pub fn done(&self) -> Evacuated {
         self.done
     }
 }
 
 fn reopen(extents: u64) -> Stage {
-    // From the end, which may be cut off meanwhile.
+    // Start from the end, which may be truncated meanwhile.
     Stage::Opens(extents)
 }
 
 impl Store {
-    /// Whether a pass would be worth its while, as far as can be told at once; with `last_resort`
-    /// one that gets further than those which give way to writers.
+    /// Cheaply estimates whether a pass is worthwhile. With `last_resort`, considers a pass that
+    /// does not yield to writers.
     pub fn should_evacuate(&self, last_resort: bool) -> bool {
         let state = self.evacuation_state();
         let is_due = |was: Fruitless| match last_resort {
@@ -134,7 +134,7 @@ impl Store {
         !self.fruitless.is_some_and(in_vain) && self.is_wasteful()
     }
 
-    /// What decides whether there is something to gain.
+    /// Returns the usage figures that determine whether a pass can gain anything.
     fn evacuation_state(&self) -> Standing {
         let usage = self.usage();
         let extents_bytes = usage.extents_bytes.min(usage.capacity_bytes);
@@ -161,37 +161,37 @@ impl Store {
                 && used > self.wanted_bytes(TOO_MUCH_PERCENT_IF_PRESSED))
     }
 
-    /// Whether slabs hold much more than what lives, with blocks that have died: those go without a pass.
+    /// Whether slab usage, including dead blocks, far exceeds the live data. Dead blocks are freed
+    /// without a pass.
     pub(crate) fn is_wasteful_with_dead(&self) -> bool {
         self.usage().used_bytes > self.wanted_bytes(TOO_MUCH_PERCENT)
     }
 
-    /// What slabs may come to, as a part of what they hold. Each class has one that is being filled.
+    /// Returns `percent` of the live and retained bytes, plus each class's current slab.
     fn wanted_bytes(&self, percent: u64) -> u64 {
         let usage = self.usage();
         (usage.live_bytes + usage.kept_bytes) / 100 * percent
             + self.heap.alloc.slabs_being_filled() * SLAB
     }
 
-    /// Whether there is little room left for new slabs.
+    /// Whether little space is left for new slabs.
     fn is_short(&self) -> bool {
         let free_bytes = self.heap.alloc.free_slab_bytes().saturating_sub(self.excess_bytes());
         free_bytes < self.usage().capacity_bytes / SHORT_PART
     }
 
-    /// How much of the free slabs that writers should find is gone, in percent.
+    /// Percentage of the writers' free-slab headroom that is used up.
     pub fn pressure_percent(&self) -> u32 {
         let enough_bytes = (self.usage().capacity_bytes / AHEAD_PART).max(1);
         (enough_bytes.saturating_sub(self.heap.alloc.free_slab_bytes()) * 100 / enough_bytes) as u32
     }
 
-    /// Does some of a pass, beginning one if none is under way: `budget` blocks are looked at, or
-    /// some slabs. With `last_resort` it takes room that is otherwise left to writers, but for what
-    /// deletes need.
+    /// Runs one step, starting a pass if needed. A step examines `budget` blocks or a few slabs.
+    /// With `last_resort` it may use the writers' headroom, but not the delete reserve.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the pool cannot be gone through at all; corrupt blocks are
-    /// counted and left alone.
+    /// [`StoreError::Corrupt`] if the pool cannot be traversed at all. Single corrupt blocks are
+    /// counted and skipped.
     pub fn evacuate(
         &mut self,
         pass: &mut Evacuation,
@@ -202,7 +202,7 @@ impl Store {
             return Ok(Progress::Waits);
         }
         if pass.pool != self.uuid() {
-            // Another pool took the place of the one that it was in.
+            // The pool has been replaced.
             pass.stage = Stage::Idle;
             pass.pool = self.uuid();
         }
@@ -227,7 +227,7 @@ impl Store {
         }
     }
 
-    /// Gives a pass up: what it closed is opened again.
+    /// Cancels a pass and reopens its victim slabs.
     pub fn stop_evacuation(&mut self, pass: &mut Evacuation) {
         pass.stage = Stage::Idle;
         self.draining = false;
@@ -237,8 +237,8 @@ impl Store {
         }
     }
 
-    /// Gives a pass up that met what the next one would meet again: there is none before what it met
-    /// has changed.
+    /// Cancels a pass after a failure that would recur. No new pass starts until the pool's usage
+    /// changes.
     pub fn abandon_evacuation(&mut self, pass: &mut Evacuation) {
         self.stop_evacuation(pass);
         self.note_fruitless(false);
@@ -285,7 +285,7 @@ impl Store {
         } else if self.heap.alloc.has_leaving() {
             let (alloc, keep_upto) = (&self.heap.alloc, self.heap.keep_upto);
             let walk = Box::new(Cursor::new(keep_upto));
-            // The file becomes shorter only if no slab at its end is left.
+            // The file shrinks only if every slab at its end is emptied.
             if pass.everything || self.is_short() && !choice.needs_slabs(alloc.extents()) {
                 let tolerated = if pass.everything { 0 } else { alloc.slabs_leaving() / 2 };
                 pass.walk = Some((walk, tolerated));
@@ -327,8 +327,8 @@ impl Store {
             let mut may_begin =
                 || last_resort && (alloc.has_slabs_for_deletes() || alloc.lend_extent());
             if is_scarce && last_resort && !pass.is_last_resort {
-                // It was to move blocks into free slabs, and writers have those now. To go on would take
-                // the last ones, and leave none to begin with to a pass that needs few.
+                // The pass needed free slabs, which writers have since taken. Continuing would use
+                // the last ones, leaving none for a cheaper pass.
                 pass.gave_way = true;
                 self.end_walk(pass);
                 return Ok(Progress::More);
@@ -358,7 +358,7 @@ impl Store {
         Ok(Progress::More)
     }
 
-    /// Goes on when what has died is free; ends the pass when there is no such thing.
+    /// Waits for dead blocks to be freed, or ends the walk if there are none.
     fn wait_for_room(&mut self, pass: &mut Evacuation, cursor: Box<Cursor>) -> Progress {
         if self.usage().dead_bytes == 0 {
             self.end_walk(pass);
@@ -374,11 +374,11 @@ impl Store {
         pass.stage = Stage::Drains(self.heap.epoch);
     }
 
-    /// Waits until what was left behind is free.
+    /// Waits until the old copies are freed.
     fn drain(&mut self, pass: &mut Evacuation, epoch: u64, budget: usize) -> Progress {
-        // Each commit releases more, so a pass that only looked might never find all of it free.
+        // Each checkpoint releases more blocks, so merely polling might never see them all freed.
         self.recycle(budget);
-        // Where nothing is dead nothing is waited for, and no commit would come of it.
+        // Without dead blocks there is nothing to wait for, and no checkpoint would come.
         let is_over = self.is_released(epoch) || self.usage().dead_bytes == 0;
         if is_over || !self.heap.alloc.has_leaving() {
             self.draining = false;
@@ -409,24 +409,24 @@ impl Store {
     }
 }
 
-/// What decides whether there is something to gain: what a pass that gained nothing met, the next
-/// one would meet again.
+/// The usage figures that determine a pass's gain. While they are unchanged, an unproductive pass
+/// is not repeated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// Used, live, kept by snapshots, and the file's.
+    /// Used, live, retained and file bytes.
     bytes: [u64; 4],
-    /// What snapshots and pins see does not move, however little they alone keep.
+    /// Blocks visible to snapshots and pins cannot move, however little those retain exclusively.
     stuck: Stuck,
-    /// By how much it is larger than it is allowed to be.
+    /// Bytes above capacity.
     excess_bytes: u64,
 }
 
-/// What a pass left that gained nothing.
+/// The state after a pass that gained nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fruitless {
     standing: Standing,
     epoch: u64,
-    /// It left the room to writers that more of it would have taken.
+    /// The pass ended early to leave space for writers.
     gave_way: bool,
 }
 

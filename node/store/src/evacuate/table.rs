@@ -1,4 +1,4 @@
-//! The way through the table of databases: its trees, the root blocks and the forks.
+//! Compacts the database table: its trees, root blocks and forks.
 
 use crate::btree::Btree;
 use crate::databases::States;
@@ -11,7 +11,7 @@ use crate::pool::Store;
 pub(super) const TREES: [usize; 3] = [table::BLOCKS, table::DUE, table::UNSETTLED];
 
 impl Store {
-    /// A leaf of the tree at that word of the table; returns the rank at which the next leaf begins.
+    /// Compacts one leaf of the tree at table word `word`. Returns the next leaf's rank.
     pub(super) fn evacuate_table(&mut self, word: usize, rank: u64) -> Result<Option<u64>> {
         let next = match word {
             table::BLOCKS => self.evacuate_table_leaf::<1, 1>(word, rank)?,
@@ -46,7 +46,7 @@ impl Store {
         Ok(leaf.map(|leaf| leaf.next))
     }
 
-    /// The database that a pass goes through after `db`. A snapshot has no blocks of its own.
+    /// Returns the next database to compact. Skips snapshots, which own no blocks.
     pub(super) fn next_to_evacuate(&self, db: Db) -> Result<Option<Db>> {
         let has_derived =
             || self.view().row_word(db.derived(), root::SLOTS).is_ok_and(|top| top != 0);

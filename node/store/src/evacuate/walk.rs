@@ -1,7 +1,6 @@
-//! The way through the live data: what lies in a slab that is being emptied is copied elsewhere.
+//! The compaction walk: traverses the live data and copies blocks out of victim slabs.
 //!
-//! One step looks at one leaf of a tree, reading, and owns the path to it only if something there
-//! has to move. Steps may be repeated: what has moved is not met again.
+//! Each step reads one leaf, and owns its path only if something must move. Steps are idempotent.
 
 use super::lookup::Lookups;
 use super::table::TREES;
@@ -20,18 +19,18 @@ use crate::trie::{self, Position};
 use crate::types::Trees;
 use cairn_protocol::slot::SlotId;
 
-/// Where a pass stands.
+/// The position of a pass.
 pub(super) struct Cursor {
-    /// The newest snapshot when it began.
+    /// Epoch of the newest snapshot when the pass began.
     keep_upto: u64,
     db: Db,
     part: Part,
-    /// The blobs of the database's keys are fetched up to this cursor.
+    /// Key blobs have been prefetched up to this cursor.
     fetched: u64,
 }
 
 enum Part {
-    /// No walk is made, but [lookups](super::lookup).
+    /// [Lookups](super::lookup) instead of a walk.
     Lookups(Lookups),
     /// Nothing was done yet.
     Begins,
@@ -51,7 +50,7 @@ struct Keys {
     value: Option<(u64, Inside)>,
 }
 
-/// A leaf of a trie, of whose nested values some are done.
+/// A trie leaf, and the progress through its nested values.
 #[derive(Clone, Copy, Default)]
 struct Leaf {
     hash: u64,
@@ -59,22 +58,22 @@ struct Leaf {
     done: Option<u64>,
 }
 
-/// A place below a key's blob.
+/// A position below a key's blob.
 #[derive(Clone, Copy, Default)]
 struct Inside {
     /// In a collection's members, or a leaf of a list's chunks; `hash` is a rank in lists.
     leaf: Leaf,
-    /// In a sorted set's order, or a hash's deadlines, once its members are done.
+    /// In a sorted set's order tree or a hash's expiry tree, once its members are done.
     order: Option<u64>,
     /// In a stream's second list, once its entries are done.
     is_second: bool,
-    /// Below a member or element: its hash or index, and where there.
+    /// Below a member or element: its hash or index, and the position in its chunks.
     member: Option<(u64, InChunks)>,
     /// In the chunks of the key, or of a long string.
     chunks: InChunks,
 }
 
-/// A place in the chunks of a blob's key, or, once those are done, of its value.
+/// A position in the chunks of a blob's key, and then of its value.
 #[derive(Clone, Copy, Default)]
 struct InChunks {
     is_value: bool,
@@ -84,7 +83,7 @@ struct InChunks {
 impl InChunks {
     const VALUE: InChunks = InChunks { is_value: true, rank: 0 };
 
-    /// The tree that it is in, of those below the blob at `at`; 0 when there is none.
+    /// Returns the current chunk tree of the blob at `at`, or 0.
     fn tree(self, mem: &Mem, at: Offset) -> Result<Offset> {
         let record = Record::read(mem, at)?;
         Ok(match record.value() {
@@ -94,7 +93,7 @@ impl InChunks {
         })
     }
 
-    /// Goes on with the value behind the key; false when that was it.
+    /// Advances from the key to the value. Returns false if already there.
     fn go_on(&mut self) -> bool {
         !std::mem::replace(self, InChunks::VALUE).is_value
     }
@@ -114,7 +113,7 @@ impl Cursor {
         keep_upto > self.keep_upto
     }
 
-    /// Goes on behind what is damaged.
+    /// Skips past corruption.
     pub(super) fn skip(&mut self) {
         match &mut self.part {
             Part::Lookups(_) => {}
@@ -152,8 +151,8 @@ struct KeyAt {
     hash: u64,
 }
 
-/// Whose chunks: of the key's own blob, of a member's, or of an element's in a list. Elements of a
-/// second list have none.
+/// The owner of a chunk tree: a key, a member or a list element. Elements of a second list have no
+/// chunks.
 #[derive(Clone, Copy)]
 enum Home {
     Key,
@@ -161,7 +160,7 @@ enum Home {
     Element(u64),
 }
 
-/// What a look at a leaf of a trie has found.
+/// The result of inspecting a trie leaf.
 struct Seen {
     next: Position,
     /// Something has to move.
@@ -170,7 +169,7 @@ struct Seen {
     nested: Option<u64>,
 }
 
-/// Whether trees hang below a blob. What is damaged is told when it is to be moved.
+/// Whether a blob has trees below it. Corruption is reported when the blob is moved.
 fn is_nested(mem: &Mem, blob: Offset) -> Result<bool> {
     let aux = (mem.word(blob)? >> 56) as u8;
     let has_key_tree = || Record::read(mem, blob).is_ok_and(|record| record.key_tree() != 0);
@@ -182,7 +181,7 @@ fn tree_cell(mem: &Mem, at: Offset) -> Result<Cell> {
     Ok(Cell { at: Record::read(mem, at)?.fields_at() })
 }
 
-/// Moves the blob that `cell` points to, if it has to; damage is left where it is.
+/// Moves the blob that `cell` points to, if needed. A corrupt blob stays in place.
 fn move_blob(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let at = heap.get(cell)? & OFFSET_MASK;
     if !heap.must_move(at) {
@@ -198,7 +197,7 @@ fn move_blob(heap: &mut Heap, cell: Cell, done: &mut Evacuated) -> Result<()> {
     Ok(())
 }
 
-/// Moves a member of a sorted set, if it has to: its order knows where it lies.
+/// Moves a sorted set member if needed, updating the order tree.
 fn move_ranked(heap: &mut Heap, order: Cell, cell: Cell, done: &mut Evacuated) -> Result<()> {
     let word = heap.get(cell)?;
     let at = word & OFFSET_MASK;
@@ -219,7 +218,7 @@ fn move_ranked(heap: &mut Heap, order: Cell, cell: Cell, done: &mut Evacuated) -
     Ok(())
 }
 
-/// A copy of the blob of a sorted set's member, which its order knows from now on.
+/// Copies a sorted set member's blob and points the order tree at the copy.
 fn copy_ranked(heap: &mut Heap, order: Cell, at: Offset, len: usize) -> Result<Offset> {
     let copy = heap.copy(at, len)?;
     if let Err(error) = order::moved(heap, order, at, copy) {
@@ -230,8 +229,7 @@ fn copy_ranked(heap: &mut Heap, order: Cell, at: Offset, len: usize) -> Result<O
 }
 
 impl Store {
-    /// Does the next step of a walk; false when it is through. `left` is what is left of the
-    /// budget of blocks looked at.
+    /// Runs one step of the walk. Returns false at the end. `left` is the remaining block budget.
     pub(super) fn evacuate_next(
         &mut self,
         cursor: &mut Cursor,
@@ -240,14 +238,15 @@ impl Store {
     ) -> Result<bool> {
         let db = cursor.db;
         if matches!(cursor.part, Part::Expiry(_) | Part::Keys(_)) {
-            // Without the table the pass cannot go on.
+            // The pass cannot continue without the table.
             let Ok(shared_upto) = self.view().shared_upto(db) else { return Ok(false) };
             self.heap.shared_upto = shared_upto;
         }
         let stepped = self.evacuate_part(cursor, done, left);
         self.heap.shared_upto = 0;
         if !self.heap.left.is_empty() {
-            // A leaf of a fork was copied together with the way to it. That way is owned, so this takes no room.
+            // A fork's leaf was copied along with its path. That path is owned, so this does not
+            // allocate.
             let at = self.own_block(db.of_keys()).inspect_err(|_| self.heap.left.clear())?;
             self.note_left(at)?;
         }
@@ -292,7 +291,7 @@ impl Store {
                 *left = left.saturating_sub(trie::LEAF_ENTRIES);
                 let at = cursor_at(keys.slot, keys.leaf.hash);
                 if at >= cursor.fetched {
-                    // Damage is told when the walk gets there.
+                    // Corruption is reported when the walk reaches it.
                     let next = self.view().fetch_blobs(db, at, |_| {}).unwrap_or(at + 1);
                     cursor.fetched = if next == 0 { u64::MAX } else { next };
                 }
@@ -305,7 +304,7 @@ impl Store {
         Ok(true)
     }
 
-    /// The root, and the blocks of the catalogue that are not lists.
+    /// Compacts the root and the catalog's blocks, except its lists.
     fn evacuate_tops(&mut self) -> Result<()> {
         if self.root != 0 {
             self.own_root()?;
@@ -319,7 +318,7 @@ impl Store {
         self.evacuate_snapshots()
     }
 
-    /// A leaf of an expiry tree; where the next one begins.
+    /// Compacts one leaf of an expiry tree. Returns the next leaf's rank.
     fn evacuate_deadlines(&mut self, db: Db, rank: u64) -> Result<Option<u64>> {
         let heap = &self.heap;
         let tree = self.view().row_word(db, root::EXPIRY)?;
@@ -336,7 +335,7 @@ impl Store {
         Ok(Some(leaf.next))
     }
 
-    /// The tables of slots, also of those that have no keys any more.
+    /// Compacts the slot tables, including empty ones.
     fn evacuate_tables(&mut self, db: Db) -> Result<()> {
         for table in 0..slots::FANOUT {
             let slot = slot_id((table * slots::FANOUT) as u64)?;
@@ -348,14 +347,14 @@ impl Store {
         Ok(())
     }
 
-    /// The two tables on the way to a slot; 0 where there is none.
+    /// Returns the two tables on a slot's path; 0 if missing.
     fn tables(&self, db: Db, slot: SlotId) -> Result<[Offset; 2]> {
         let high = self.view().row_word(db, root::SLOTS)?;
         let word = HEADER / 8 + slot.get() as usize / slots::FANOUT;
         Ok([high, if high == 0 { 0 } else { self.heap.get(Cell::new(high, word))? }])
     }
 
-    /// A leaf of keys, or some of what is below one of them; false behind the last slot.
+    /// Compacts one leaf of keys, or part of one key's value. Returns false after the last slot.
     fn evacuate_keys(&mut self, db: Db, keys: &mut Keys, done: &mut Evacuated) -> Result<bool> {
         let Some((found, trie)) = self.view().next_slot(db, keys.slot)? else { return Ok(false) };
         if found != keys.slot {
@@ -383,7 +382,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Owns the way to a leaf of keys, and moves those of its blobs that have to move.
+    /// Owns the path to a leaf of keys, and moves its blobs as needed.
     pub(super) fn move_leaf(
         &mut self,
         db: Db,
@@ -397,7 +396,7 @@ impl Store {
         })
     }
 
-    /// Looks at a leaf of a trie and at its entries.
+    /// Inspects a trie leaf and its entries.
     fn look_at(&self, trie: u64, leaf: Leaf) -> Result<Seen> {
         let (mem, heap) = (&*self.heap.mem, &self.heap);
         let mut leaving = false;
@@ -413,7 +412,7 @@ impl Store {
             if !is_nested(mem, entry)? {
                 continue;
             }
-            // What is damaged is told when it is to be moved.
+            // Corruption is reported when the blob is moved.
             let Ok(record) = Record::read(mem, entry) else { continue };
             let hash = record.key_hash(&self.hash_key);
             let is_left = leaf.done.is_none_or(|done| hash > done);
@@ -433,7 +432,8 @@ impl Store {
         Ok(any_leaving(&self.heap, &[high, low]))
     }
 
-    /// Some of what hangs below a key's blob; false when it is done, or is not there any more.
+    /// Compacts part of the trees below a key's blob. Returns false when done, or if the key is
+    /// gone.
     fn evacuate_value(
         &mut self,
         key: KeyAt,
@@ -491,7 +491,7 @@ impl Store {
         trie::find(&self.heap.mem, trie, hash, &by_hash)
     }
 
-    /// A leaf of a collection's members; false behind the last.
+    /// Compacts one leaf of a collection's members. Returns false after the last.
     fn evacuate_members(
         &mut self,
         key: KeyAt,
@@ -537,7 +537,8 @@ impl Store {
         Ok(true)
     }
 
-    /// A leaf of a sorted set's order, or of the deadlines of a hash's fields; false behind the last.
+    /// Compacts one leaf of a sorted set's order tree or a hash's expiry tree. Returns false after
+    /// the last.
     fn evacuate_order<const K: usize, const V: usize>(
         &mut self,
         key: KeyAt,
@@ -561,7 +562,7 @@ impl Store {
         Ok(true)
     }
 
-    /// A chunk of a list with its long elements; false behind the last.
+    /// Compacts one list chunk and its large elements. Returns false after the last.
     fn evacuate_list(
         &mut self,
         key: KeyAt,
@@ -615,7 +616,7 @@ impl Store {
         Ok(true)
     }
 
-    /// The chunks of an element's value; 0 when it is not long any more.
+    /// Returns an element's chunk tree, or 0 if it is no longer chunked.
     fn chunks_of_element(&self, tree: Offset, index: u64) -> Result<Offset> {
         let mem = &self.heap.mem;
         let Some((_, [pointer], within)) = Sequence::select(mem, tree, index)? else {
@@ -631,7 +632,7 @@ impl Store {
         Ok(found)
     }
 
-    /// A leaf of the chunks of a key or a value; false behind the last.
+    /// Compacts one leaf of a key's or value's chunk tree. Returns false after the last.
     fn evacuate_chunks(
         &mut self,
         key: KeyAt,
@@ -674,7 +675,7 @@ impl Store {
         self.own_by_hash(entry.trie, key.hash)
     }
 
-    /// Owns the entry of a trie with this hash, which is there.
+    /// Owns the trie entry with this hash, which must exist.
     fn own_by_hash(&mut self, root: Cell, hash: u64) -> Result<Offset> {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, root, hash, &by_hash)?;
@@ -687,7 +688,7 @@ impl Store {
         Ok(at)
     }
 
-    /// Owns the member of a sorted set with this hash, which is there: its order knows where it lies.
+    /// Owns the sorted set member with this hash, which must exist, and updates the order tree.
     fn own_ranked(&mut self, members: Cell, order: Cell, hash: u64) -> Result<Offset> {
         let by_hash = ByHash { hash, hash_key: self.hash_key };
         let place = trie::upsert(&mut self.heap, members, hash, &by_hash)?;
@@ -704,7 +705,7 @@ impl Store {
         Ok(at)
     }
 
-    /// Owns the blob with a long key or value, and that of the key that it belongs to.
+    /// Owns the key's blob and the blob that holds the chunk tree.
     fn own_home(&mut self, key: KeyAt, home: Home) -> Result<(Offset, Offset)> {
         let at = self.own_key(key)?;
         let cell = tree_cell(&self.heap.mem, at)?;

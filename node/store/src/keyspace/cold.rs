@@ -1,7 +1,8 @@
-//! Finds out which pages a lookup lacks, without waiting for any of them.
+//! Finds the non-resident pages that a lookup needs, without blocking on them.
 //!
-//! A lookup goes as far as its pages are in memory, and names the next ones. The caller fetches those of many lookups
-//! together, and asks again. Each time begins at the root, so the pool may change in between.
+//! A lookup descends as far as its pages are in memory, and reports the next ones. The caller
+//! fetches the pages of many lookups together and repeats. Each round starts at the root, so the
+//! pool may change in between.
 
 use super::{Db, View};
 use crate::alloc::Alloc;
@@ -26,8 +27,9 @@ pub struct Lookup<'a> {
 }
 
 impl View<'_> {
-    /// Adds to `missing` the pages that `lookup` needs next and that are not in memory, and drops the members that
-    /// lack nothing. True when the whole lookup lacks nothing. Damage is left for the command to report.
+    /// Appends to `missing` the non-resident pages that `lookup` needs next, and drops members that
+    /// are fully resident. Returns true if nothing is missing. Corruption is left for the command
+    /// to report.
     pub fn note_missing(&self, lookup: &mut Lookup<'_>, missing: &mut Vec<u64>) -> bool {
         let Some(cache) = self.mem.media().page_cache() else { return true };
         let before = missing.len();
@@ -49,7 +51,7 @@ impl View<'_> {
 
     /// Reads the pages of many lookups together, and waits for them. The caller holds no lock.
     pub fn fetch(&self, mut lookups: Vec<Lookup<'_>>) {
-        /// Enough for the ways through two tries.
+        /// Enough to descend two tries.
         const ROUNDS_MAX: usize = 16;
         let Some(cache) = self.mem.media().page_cache() else { return };
         for _ in 0..ROUNDS_MAX {
@@ -79,8 +81,9 @@ impl View<'_> {
     }
 }
 
-/// How long the block of one of `count` entries probably is. Only the block itself tells, and a second request for its
-/// end would cost the disk as much as the first. The vectors of a table all have one length.
+/// Estimates the block size of one of `count` entries. Only the block itself has its length, and a
+/// second disk read for its tail would cost as much as the first. A table's vectors all have the
+/// same length.
 fn mean_bytes(all_bytes: u64, count: u64) -> usize {
     match (all_bytes / count.max(1)).saturating_sub(ENTRY_BYTES) {
         mean if mean <= BLOCK_MAX as u64 => HEADER.max(mean as usize),

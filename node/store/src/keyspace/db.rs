@@ -1,4 +1,4 @@
-//! Which database is meant.
+//! Database identifiers.
 
 use cairn_protocol::database;
 
@@ -30,12 +30,14 @@ impl Db {
         (0..Self::CLASSIC).map(Db)
     }
 
-    /// All whose rows every pool has: those, the hidden one, and what is derived from those.
+    /// The databases that every pool has rows for: 0 to 15, their derived data, and the staging
+    /// database.
     pub fn fixed() -> impl DoubleEndedIterator<Item = Db> {
         Db::classic().chain([Db::STAGE]).chain(Db::classic().map(Db::derived))
     }
 
-    /// Where what follows from the keys of this one is kept, such as indexes. It is emptied and exchanged with them.
+    /// The hidden database for this one's derived data, such as indexes. It is flushed and swapped
+    /// along with the keys.
     #[must_use]
     pub const fn derived(self) -> Db {
         Db(self.0 | DERIVED)
@@ -75,7 +77,7 @@ impl Db {
         database::tenant(self.0).is_some()
     }
 
-    /// Whether its rows lie in a root block of its own.
+    /// Whether its rows are in its own root block.
     #[inline]
     pub const fn is_in_table(self) -> bool {
         database::is_newer(self.of_keys().0)

@@ -1,5 +1,5 @@
-//! The keys in which two databases differ, or two states of one. Subtrees that both share are passed over, so the
-//! work grows with the differences.
+//! Diffs two databases, or two states of one. Shared subtrees are skipped, so the cost is
+//! proportional to the differences.
 
 use super::walk::slot_id;
 use super::walk::{cursor_at, split_cursor};
@@ -8,20 +8,20 @@ use crate::error::Result;
 use crate::layout::pool::{HEADER, root, slots};
 use crate::trie::{self, Position};
 
-/// Is shown a key as the new side has it and as the old side has it; one of the two may lack it. `false` ends the page.
+/// Callback with a key's new and old record, either of which may be missing. `false` ends the page.
 pub type EachDifference<'e, 'a> =
     dyn FnMut(Option<&Record<'a>>, Option<&Record<'a>>) -> Result<bool> + 'e;
 
-/// Set in a cursor that goes through the old side, for the keys that the new side lacks. That comes second.
+/// Cursor flag for the second phase, which scans the old side for removed keys.
 const REMOVED: u64 = 1 << 62;
 
 /// A database in a view.
 type Side<'a> = (View<'a>, Db);
 
 impl<'a> View<'a> {
-    /// Shows `each` the keys that `db` and `old` do not share, from `cursor` (0 begins) on, and
-    /// looks at some `steps` nodes. Returns the cursor to go on from, 0 at the end. Keys that are
-    /// shown with both sides may still be equal.
+    /// Visits the keys that `db` and `old` do not share, from `cursor` (0 to start), examining
+    /// about `steps` nodes. Returns the next cursor, or 0 at the end. A key reported with both
+    /// sides may still be equal.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt; any error from `each`.
@@ -60,8 +60,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Shows `each` the keys of `own` that `other` does not share, with what it has under their names. Returns the cursor
-/// to go on from, which is not 0; None at the end.
+/// Visits the first side's keys that `other` does not share, with `other`'s record of the same
+/// name. Returns the next cursor, which is nonzero, or `None` at the end.
 fn unshared<'a>(
     (view, db): Side<'a>,
     (other, other_db): Side<'a>,
@@ -69,7 +69,7 @@ fn unshared<'a>(
     steps: &mut u64,
     each: &mut dyn FnMut(&Record<'a>, Option<&Record<'a>>) -> Result<bool>,
 ) -> Result<Option<u64>> {
-    // Places in different pools have nothing in common.
+    // Offsets in different pools are unrelated.
     let may_share = std::ptr::eq(view.mem, other.mem);
     let (mut slot, mut hash) = split_cursor(cursor);
     while let Some((found, trie)) = view.next_slot(db, slot)? {
@@ -77,7 +77,7 @@ fn unshared<'a>(
             (slot, hash) = (found, 0);
         }
         let at = cursor_at(slot, hash);
-        // A leaf so deep that a cursor cannot name it does not end a page.
+        // Do not end a page at a leaf too deep for a cursor to represent.
         if *steps == 0 && at != cursor && hash << CURSOR_HASH_BITS == 0 {
             return Ok(Some(at));
         }

@@ -1,8 +1,8 @@
-//! Trees that were cut off whole and are taken apart later, a piece at a time, so that FLUSHALL
-//! and the deletion of a huge value stop nobody.
+//! Lazy freeing: trees are detached whole and freed incrementally, so that FLUSHALL or deleting a
+//! huge value does not block.
 //!
-//! The list of them hangs under the root like everything else: a crash forgets no piece. What is
-//! on it is no longer content, so when it is worked off differs between replicas and may.
+//! The list of dropped trees is reachable from the root, so a crash loses none. They no longer
+//! count as content, so replicas may free them at different times.
 
 use super::{Cell, Store};
 use crate::alloc::Leaked;
@@ -11,34 +11,34 @@ use crate::error::{Result, StoreError};
 use crate::heap::Offset;
 use crate::layout::pool::{BIRTH_MASK, HEADER, OFFSET_MASK, dropped, kind, root, state};
 
-/// Pages that the notes of a node and of all that hangs below it take at most.
+/// Maximum list pages needed to queue one node's children.
 const NOTE_PAGES: usize = 8;
-/// Slabs that they, the root above them and what is kept may begin.
+/// New slabs that those pages, the root and the dead lists may need.
 const SLABS_FOR_NOTES: u64 = 4;
-/// Places made free again while reclaiming waits for some: some 100 us.
+/// Dead blocks to recycle while reclamation waits for space: about 100 us.
 const WAITING_RECYCLES: usize = 1024;
 
-/// A list of trees that are being taken apart, and what of them is to be freed.
+/// A list of dropped trees, and the rule for which of their blocks to free.
 #[derive(Clone, Copy)]
 pub(crate) struct Pile {
     /// Holds the first page, in an owned block; `None` for the live root's list.
     cell: Option<Cell>,
-    /// Only what was born after this epoch is freed: a snapshot or a fork sees the rest.
+    /// Only blocks born after this epoch are freed; a snapshot or fork references the rest.
     since: u64,
-    /// No snapshot of everything sees what is freed, or the list itself.
+    /// No whole-pool snapshot references the freed blocks or the list itself.
     is_unseen: bool,
 }
 
 impl Pile {
-    /// The live root's. While a database that descends from a fork is changed, it stands for that database's list.
+    /// The live root's list or, while a forked database is being modified, that database's list.
     pub(crate) const LIVE: Pile = Pile { cell: None, since: 0, is_unseen: false };
 
-    /// Of a root that a rollback to the snapshot of epoch `since` left.
+    /// The list for a root abandoned by a rollback to the snapshot of epoch `since`.
     pub(crate) fn abandoned(cell: Cell, since: u64) -> Pile {
         Pile { cell: Some(cell), since, is_unseen: true }
     }
 
-    /// Of a database or a fork, whose parent has the epoch `since`.
+    /// The list of a database or fork whose parent has epoch `since`.
     pub(crate) fn of_state(cell: Cell, since: u64) -> Pile {
         Pile { cell: Some(cell), since, is_unseen: false }
     }
@@ -54,7 +54,7 @@ pub(crate) fn since_of(what: u64) -> u64 {
     what >> dropped::KIND_BITS
 }
 
-/// Whether an entry is freed together with the block that leads to it.
+/// Whether an entry is freed together with its parent block.
 fn is_small(what: u64) -> bool {
     matches!(kind_of(what), dropped::BLOB | dropped::CHUNK | dropped::BLOCK)
 }
@@ -64,7 +64,7 @@ impl Store {
         Cell::new(self.root, root::DROPPED)
     }
 
-    /// The cell of a pile, to write in.
+    /// Returns a list's head cell, owned for writing.
     fn own_pile(&mut self, pile: Pile) -> Result<Cell> {
         if let Some(cell) = pile.cell {
             return Ok(cell);
@@ -92,7 +92,7 @@ impl Store {
         }
     }
 
-    /// How many trees were cut off whole since the pool was opened, to be freed piece by piece.
+    /// Number of trees dropped for lazy freeing since the pool was opened.
     pub fn trees_cut_off(&self) -> u64 {
         self.dropped_trees
     }
@@ -103,7 +103,7 @@ impl Store {
         self.push_tree(pile, pointer, what)
     }
 
-    /// The same for a tree that is not counted as cut off.
+    /// Puts a tree on the list without counting it as dropped.
     pub(crate) fn push_tree(&mut self, pile: Pile, pointer: u64, what: u64) -> Result<()> {
         let cell = self.own_pile(pile)?;
         let (mut page, mut count) = self.own_counted_page(pile, cell)?.unwrap_or_default();
@@ -119,8 +119,8 @@ impl Store {
         self.heap.set_count(page, count as u32 + 1)
     }
 
-    /// Owns the first page of a list; `None` when there is none. A damaged one leaks with all that is
-    /// on it and behind it, for nobody can say what that is.
+    /// Owns the first page of a list, if any. A corrupt page is leaked with its trees and all later
+    /// pages, since their contents are unknown.
     fn own_counted_page(&mut self, pile: Pile, cell: Cell) -> Result<Option<(Offset, usize)>> {
         let at = self.heap.get(cell)? & OFFSET_MASK;
         if at == 0 {
@@ -138,8 +138,8 @@ impl Store {
         }
     }
 
-    /// Takes one piece of a list apart. What cannot be read of it leaks; without room nothing has
-    /// changed. Returns the trees that were left alone because they are older.
+    /// Frees one node from a list and queues its children. Unreadable parts leak; if the pool is
+    /// full, nothing changes. Returns the trees skipped because they are older.
     pub(crate) fn free_next(&mut self, pile: Pile) -> Result<Vec<(u64, u64)>> {
         let cell = self.own_pile(pile)?;
         let Some((page, count)) = self.own_counted_page(pile, cell)? else { return Ok(Vec::new()) };
@@ -149,7 +149,7 @@ impl Store {
         let mut cut = Cut::default();
         self.cut_piece(pile, pointer, what, &mut cut);
         let mut fresh = self.make_pages(cut.trees.len().saturating_sub(dropped::ENTRIES - last))?;
-        // From here on nothing is made any more.
+        // No allocations after this point.
         for (at, len) in cut.blocks {
             let freed = self.free_of(pile, at, len);
             self.or_leak(freed, at)?;
@@ -175,7 +175,7 @@ impl Store {
         self.free_of(pile, page, dropped::LEN).map(|()| cut.older)
     }
 
-    /// Empty pages for so many trees.
+    /// Allocates empty pages for `trees` entries.
     fn make_pages(&mut self, trees: usize) -> Result<Vec<Offset>> {
         let mut pages = Vec::new();
         for _ in 0..trees.div_ceil(dropped::ENTRIES) {
@@ -190,7 +190,7 @@ impl Store {
         Ok(pages)
     }
 
-    /// Notes what a piece comes to when it is taken apart; what is damaged of it leaks.
+    /// Collects the blocks to free and the subtrees to queue for one node. Corrupt parts leak.
     fn cut_piece(&mut self, pile: Pile, pointer: u64, what: u64, cut: &mut Cut) {
         let at = pointer & OFFSET_MASK;
         let piece = match self.is_older(pile.since.max(since_of(what)), at) {
@@ -216,7 +216,7 @@ impl Store {
         Ok(since > 0 && self.mem().word(at)? & BIRTH_MASK <= since)
     }
 
-    /// Goes on where damage has kept the block at `at` from being freed: it leaks.
+    /// Turns a corruption error from freeing the block at `at` into a leak.
     pub(crate) fn or_leak(&mut self, freed: Result<()>, at: Offset) -> Result<()> {
         if let Err(StoreError::Corrupt(_)) = freed {
             self.heap.alloc.leaked.note(at);
@@ -225,8 +225,7 @@ impl Store {
         freed
     }
 
-    /// What has died since the pool was opened and is not given back, for there is damage on the way
-    /// to it.
+    /// Returns the blocks leaked because of corruption since the pool was opened.
     pub fn leaked(&self) -> Leaked {
         self.heap.alloc.leaked
     }
@@ -240,19 +239,18 @@ impl Store {
         self.has_sortable_garbage() || self.has_unsettled() || !self.none_dropped().unwrap_or(true)
     }
 
-    /// Whether snapshots that were dropped have left something that can be dealt with.
+    /// Whether dropped snapshots have left garbage that can be collected.
     fn has_sortable_garbage(&self) -> bool {
         !self.is_garbage_stuck && (self.has_garbage() || self.has_unlinking())
     }
 
-    /// Frees up to `budget` nodes of dropped trees and snapshots; says whether there is more to do
-    /// at once. What finds no room for its notes waits for commits to bring some, and for snapshots
-    /// to be dropped. What cannot be freed for damage leaks ([`Store::leaked`]), and the rest is
-    /// freed.
+    /// Frees up to `budget` nodes of dropped trees and snapshots. Returns whether more can be done
+    /// right away. Without space for its lists, it waits for checkpoints or dropped snapshots to
+    /// free some. Corrupt parts leak ([`Store::leaked`]), and the rest is freed.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when the file cannot grow for what freeing writes: no tree is lost, and
-    /// it can be tried again. [`StoreError::Corrupt`] when the root is corrupt.
+    /// [`StoreError::Io`] if the file cannot grow; no tree is lost, and the call can be retried.
+    /// [`StoreError::Corrupt`] if the root is corrupt.
     pub fn reclaim(&mut self, budget: usize) -> Result<bool> {
         if self.is_on_trial() {
             return Ok(false);
@@ -272,8 +270,8 @@ impl Store {
         Ok(self.has_dropped())
     }
 
-    /// Frees one node; false when there is none. Where trees must wait for room, what snapshots have
-    /// left goes first: that may be what holds it.
+    /// Frees one node. Returns false if there is none. If trees are waiting for space, snapshot
+    /// garbage goes first, since it may be holding that space.
     fn reclaim_one(&mut self) -> Result<bool> {
         let mut waits = false;
         if !self.none_dropped()? {
@@ -293,13 +291,13 @@ impl Store {
         if self.has_sortable_garbage() {
             let unlinked = self.has_unlinking().then(|| self.unlink_dropped());
             let sorted = match unlinked {
-                // What is garbage already gives room.
+                // Collecting existing garbage frees space.
                 None | Some(Err(StoreError::Full)) if self.has_garbage() => self.sort_garbage(),
                 unlinked => unlinked.unwrap_or(Ok(())),
             };
             match sorted {
                 Err(StoreError::Corrupt(damage)) => {
-                    // What leads to the rest is damaged: all of it stays where it is.
+                    // The path to the remaining garbage is corrupt, so all of it leaks.
                     self.heap.alloc.leaked.note(damage.offset);
                     self.is_garbage_stuck = true;
                 }
@@ -313,9 +311,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Makes sure that what hangs below a node finds room on the list, so that it is never cut off
-    /// half. Under a snapshot freeing takes room for good, which is not to be had from what is left
-    /// to deletes and to the dropping of snapshots.
+    /// Ensures that a node's children fit on the list, so that freeing it cannot fail midway. Under
+    /// a snapshot, freeing consumes space, which must not come from the reserves for deletes and
+    /// for dropping snapshots.
     ///
     /// # Errors
     /// [`StoreError::Full`] (nothing is changed).
@@ -329,7 +327,7 @@ impl Store {
         if has_slabs || !keeps && has_places() { Ok(()) } else { Err(StoreError::Full) }
     }
 
-    /// Frees a block and puts what hangs below it on the list.
+    /// Frees a block and queues its subtrees.
     pub(crate) fn free_piece(&mut self, pointer: u64, what: u64) -> Result<()> {
         let Some(piece) = self.view().piece(pointer, what)? else { return Ok(()) };
         self.heap.free(piece.at, piece.len)?;
@@ -342,7 +340,7 @@ impl Store {
         Ok(())
     }
 
-    /// Frees a blob; what hangs below it goes to the dropped trees.
+    /// Frees a blob and queues its trees for lazy freeing.
     pub(crate) fn free_blob(&mut self, at: Offset) -> Result<()> {
         self.free_piece(at, dropped::BLOB)
     }
@@ -356,7 +354,7 @@ impl Store {
             let first = trees.len();
             self.view().below_page(page, &mut trees)?;
             pages.push(page);
-            // The first one leads to the next page.
+            // The first entry points to the next page.
             page = trees.remove(first).0 & OFFSET_MASK;
         }
         Ok((pages, trees))
@@ -368,12 +366,12 @@ impl Store {
     }
 }
 
-/// What taking a piece apart comes to.
+/// The work needed to free one node.
 #[derive(Default)]
 struct Cut {
     /// Blocks that are freed, with their lengths.
     blocks: Vec<(Offset, usize)>,
-    /// Trees that hang below them.
+    /// Their subtrees.
     trees: Vec<(u64, u64)>,
     /// Trees that are left alone.
     older: Vec<(u64, u64)>,

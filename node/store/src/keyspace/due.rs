@@ -1,4 +1,4 @@
-//! Finding keys by their deadlines. A search enters only nodes whose earliest deadline is early enough.
+//! Finds keys by expiry time. A search enters only nodes whose earliest expiry time is in range.
 
 #[cfg(test)]
 mod tests;
@@ -15,16 +15,16 @@ use crate::persist::Mem;
 use crate::trie::earliest::{Earliest, body_words, check_depth, pointers};
 use crate::trie::{self, Pointer};
 
-/// A search's handler for a key, or for the damage that hides some; `false` ends it.
+/// Callback for each key, or for corruption that hides keys; `false` ends the search.
 pub type EachDue<'v, 'a> = dyn FnMut(Result<Record<'a>>) -> bool + 'v;
 
-/// A block on the way to keys. The deeper ones come first in the order.
+/// The kind of a block on the path to keys. Deeper levels sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Blob,
-    /// The rank of an entry in the expiry tree stands in the place of a pointer.
+    /// An expiry tree entry; the pointer field holds its rank.
     Listed,
-    /// With the bits of a hash that were used above it.
+    /// Holds the number of hash bits consumed above this node.
     Trie(Reverse<u32>),
     LowSlots,
     HighSlots,
@@ -103,7 +103,7 @@ impl<'a> View<'a> {
         Ok((!is_listed).then_some(record))
     }
 
-    /// A time before which no key of a database expires; the first one does within 64 ms of it.
+    /// Returns a lower bound on a database's first key expiry, accurate to 64 ms.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when the root or the expiry tree is corrupt.
@@ -112,8 +112,8 @@ impl<'a> View<'a> {
         Ok(self.top(db)?.earliest(self.mem).ms().into_iter().chain(listed_ms).min())
     }
 
-    /// Shows `each` the keys with a deadline at or before `upto_ms` that are not [listed](View::listed), leaf by leaf
-    /// from `cursor` on. If `each` ends the search, this returns the cursor of its last leaf.
+    /// Visits the keys that expire by `upto_ms` and are not [in the expiry tree](View::listed),
+    /// leaf by leaf from `cursor`. If `each` ends the search, returns the cursor of its last leaf.
     pub fn unlisted(
         &self,
         (db, cursor): (Db, u64),
@@ -148,14 +148,14 @@ impl<'a> View<'a> {
         ControlFlow::Continue(())
     }
 
-    /// The keys of a database whose deadline is at or before `upto_ms`, the earliest first, and the damage that hides
-    /// some. Where very many deadlines lie within 64 ms, those come in any order.
+    /// Iterates over the keys that expire by `upto_ms`, earliest first, yielding errors for
+    /// corruption. If very many expire within 64 ms, their order is arbitrary.
     pub fn by_deadline(&self, db: Db, upto_ms: u64) -> ByDeadline<'a> {
         let (heap, children) = Default::default();
         ByDeadline { view: *self, db, upto_ms, heap, children, has_begun: false, waiting: 0 }
     }
 
-    /// The key with the earliest deadline at or before `now_ms`, over the databases 0 to 15 and the hidden ones.
+    /// Returns the earliest key expired at `now_ms`, across databases 0 to 15 and the hidden ones.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when it cannot be read.
@@ -167,7 +167,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// So many keys that were found may wait for an earlier one of their tick.
+/// Maximum number of keys buffered for exact ordering within a tick.
 const WAITING_MAX: usize = 1024;
 
 /// See [`View::by_deadline`].
@@ -200,7 +200,7 @@ impl<'a> ByDeadline<'a> {
     fn push_listed(&mut self, rank: u64) {
         let ms = match self.view.deadline(self.db, rank) {
             Ok(deadline) => deadline.map(|it| it.ms()).filter(|ms| *ms <= self.upto_ms),
-            // The damage is told when its turn comes.
+            // The corruption is reported when this node is popped.
             Err(_) => (rank < self.view.expires(self.db)).then_some(0),
         };
         let node = Node { level: Level::Listed, cursor: 0, pointer: rank };

@@ -1,8 +1,10 @@
-//! Where a write notes its key's deadline: in the [nodes above the key](crate::trie::earliest).
+//! Maintains the expiry index: a write records its key's expiry time in the [nodes above the
+//! key](crate::trie::earliest).
 //!
-//! Before engine version 4 it is *listed* instead, in the database's expiry tree: a B+tree keyed (deadline, slot, hash),
-//! whose value counts keys that share all three. Such keys are unlisted one by one, except in snapshots. The tree stays
-//! for the deadlines of [`fields`](super::fields), which stand behind those of keys.
+//! Before engine version 4 the key is instead *listed* in the database's expiry tree: a B+tree
+//! keyed by (expiry time, slot, hash), whose value counts the keys that share all three. Listed
+//! keys are migrated out one by one, except in snapshots. The tree remains in use for hash
+//! [`fields`](super::fields), whose entries sort after those of keys.
 
 use super::fields::first_of_fields;
 use super::{Cell, Db, Key, OF_FIELDS, Record, SlotEntry, Store, View, word_of};
@@ -17,22 +19,22 @@ use cairn_protocol::slot::SlotId;
 
 pub(crate) type Deadlines = Btree<3, 1>;
 
-/// A deadline, and what tells whose it is.
+/// An expiry tree entry: an expiry time and the identity of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
     pub(super) db: Db,
-    /// Deadline, slot, hash.
+    /// Expiry time, slot, hash.
     pub(super) entry: [u64; 3],
 }
 
 impl Deadline {
-    /// When it is, in ms since the Unix epoch.
+    /// The expiry time, in ms since the Unix epoch.
     pub fn ms(&self) -> u64 {
         self.entry[0] & !OF_FIELDS
     }
 }
 
-/// A trie's blob with this hash and deadline.
+/// Matches a trie's blob by hash and expiry time.
 struct ByDeadline {
     hash: u64,
     deadline_ms: u64,
@@ -59,7 +61,7 @@ impl Store {
         Ok(word_of(self.row(db)?, root::EXPIRY))
     }
 
-    /// Takes note that a key's deadline has changed, after its trie and its counts have. The way to it must be owned.
+    /// Updates the expiry index for a key, after its trie and counts. Its path must be owned.
     #[inline(always)]
     pub(super) fn redate(
         &mut self,
@@ -82,7 +84,7 @@ impl Store {
         self.redate_way((db, key, entry), redating)
     }
 
-    /// Changes the earliest deadlines of the nodes above a key.
+    /// Updates the earliest expiry times in the nodes above a key.
     pub(super) fn redate_way(
         &mut self,
         (db, key, entry): (Db, &Key<'_>, SlotEntry),
@@ -110,7 +112,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a key's deadline out of the expiry tree, if it is listed there. The root must be owned.
+    /// Removes a key from the expiry tree, if it is listed. The root must be owned.
     #[inline]
     pub(super) fn leave_list(&mut self, db: Db, key: &Key<'_>, ms: Option<u64>) -> Result<()> {
         let cell = word_of(self.row(db)?, root::EXPIRES);
@@ -129,8 +131,8 @@ impl Store {
         Ok(())
     }
 
-    /// Has the nodes above a key know its deadline in the place of the expiry tree; says whether it
-    /// was listed.
+    /// Moves a key's expiry time from the expiry tree to the nodes above it. Returns whether it was
+    /// listed.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
@@ -149,7 +151,7 @@ impl Store {
         })
     }
 
-    /// Enters a deadline. The root must be owned.
+    /// Inserts an expiry tree entry. The root must be owned.
     pub(super) fn note_deadline(&mut self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<()> {
         let cell = self.deadlines_cell(db)?;
         let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
@@ -161,7 +163,7 @@ impl Store {
         Deadlines::insert(&mut self.heap, cell, &entry, &[count]).map(|_| ())
     }
 
-    /// Takes a deadline out. The root must be owned.
+    /// Removes an expiry tree entry. The root must be owned.
     pub(super) fn forget_deadline(
         &mut self,
         db: Db,
@@ -181,30 +183,30 @@ impl Store {
 }
 
 impl<'a> View<'a> {
-    /// Whether the expiry tree lists this deadline of a key.
+    /// Whether the expiry tree lists the key with this expiry time.
     pub(super) fn lists(&self, db: Db, key: &Key<'_>, deadline_ms: u64) -> Result<bool> {
         let entry = [deadline_ms, u64::from(key.slot.get()), key.hash];
         Ok(Deadlines::get(self.mem, self.row_word(db, root::EXPIRY)?, &entry)?.is_some())
     }
 
-    /// Whether it may list any key of a database.
+    /// Whether a database's expiry tree may list any key.
     pub fn may_list(&self, db: Db) -> bool {
         self.row_word(db, root::EXPIRES).is_ok_and(|word| word != 0 && word & root::UNLISTED == 0)
     }
 
-    /// How many listed deadlines of a database are at or before `now_ms`.
+    /// Counts a database's expiry tree entries at or before `now_ms`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the expiry tree is corrupt on the way to there.
+    /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
     pub fn listed(&self, db: Db, now_ms: u64) -> Result<u64> {
         let after_ms = now_ms.saturating_add(1).min(OF_FIELDS);
         Deadlines::rank(self.mem, self.row_word(db, root::EXPIRY)?, &[after_ms, 0, 0])
     }
 
-    /// The listed deadline of a database that `rank` others come before; `None` behind the last.
+    /// Returns the key entry at `rank` in a database's expiry tree, if any.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the expiry tree is corrupt on the way to it.
+    /// [`StoreError::Corrupt`] if the expiry tree is corrupt.
     pub fn deadline(&self, db: Db, rank: u64) -> Result<Option<Deadline>> {
         let tree = self.row_word(db, root::EXPIRY)?;
         let found = Deadlines::select(self.mem, tree, rank)?;
@@ -212,7 +214,7 @@ impl<'a> View<'a> {
         Ok(found.map(|(entry, ..)| Deadline { db, entry }))
     }
 
-    /// A key that has this deadline.
+    /// Returns a key that matches an expiry tree entry.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when the expiry tree and the keys disagree.

@@ -1,7 +1,7 @@
-//! Hashes that have fields with a deadline, in the expiry tree of their database.
+//! Indexes hashes with field TTLs in their database's expiry tree.
 //!
-//! Each has an entry there: the deadline of the first of its fields
-//! to expire. So the hashes that have expired fields are found without looking at any other.
+//! Each such hash has one entry, for its earliest field expiry, so hashes with expired fields are
+//! found without a scan.
 
 use super::expiry::{Deadline, Deadlines};
 use super::{Db, Key, Record, Store, View};
@@ -11,11 +11,11 @@ use crate::heap::Offset;
 use crate::layout::pool::root;
 use crate::persist::Mem;
 
-/// Set in the deadline of an entry that stands for a hash's fields, and in no key's: these entries come
-/// behind all of keys, so that a key's rank is the same with and without them.
+/// Flag in the expiry time of a hash's field entry. It sorts these after all key entries, so that
+/// key ranks are unaffected.
 pub(crate) const OF_FIELDS: u64 = 1 << 63;
 
-/// The tree of a hash's fields by deadline; 0 where none has one, and for all else.
+/// Returns the root of a hash's field expiry tree; 0 if it has none or is not a hash.
 #[inline]
 pub(crate) fn deadlines_of_fields(record: &Record<'_>) -> Offset {
     match record.value() {
@@ -24,7 +24,7 @@ pub(crate) fn deadlines_of_fields(record: &Record<'_>) -> Offset {
     }
 }
 
-/// The deadline by which the expiry tree knows a hash for its fields' sake.
+/// Returns a hash's earliest field expiry, flagged as in the database's expiry tree.
 #[inline]
 pub(crate) fn first_of_fields(mem: &Mem, record: &Record<'_>) -> Result<Option<u64>> {
     let deadlines = deadlines_of_fields(record);
@@ -35,20 +35,20 @@ pub(crate) fn first_of_fields(mem: &Mem, record: &Record<'_>) -> Result<Option<u
     Ok(first.map(|(entry, _)| entry[0] | OF_FIELDS))
 }
 
-/// How many of a hash's fields have expired at `now_ms`, by the tree of their deadlines.
+/// Counts the fields in a hash's expiry tree that have expired at `now_ms`.
 pub(crate) fn due_fields(mem: &Mem, deadlines: Offset, now_ms: u64) -> Result<u64> {
     Deadlines::rank(mem, deadlines, &[now_ms.saturating_add(1), 0, 0])
 }
 
 impl Store {
-    /// A key's own deadline, and the one by which the expiry tree knows its fields.
+    /// Returns a key's own expiry time and its flagged earliest field expiry.
     #[inline]
     pub(super) fn deadlines_of(&self, record: &Record<'_>) -> Result<[Option<u64>; 2]> {
         Ok([record.deadline_ms(), first_of_fields(&self.heap.mem, record)?])
     }
 
-    /// Has the expiry tree know a hash by the deadlines that its fields have now, where it knew it by
-    /// `old`. The root must be owned.
+    /// Replaces a hash's expiry tree entry `old` with its current earliest field expiry. The root
+    /// must be owned.
     pub(crate) fn renote_fields(
         &mut self,
         db: Db,
@@ -60,7 +60,7 @@ impl Store {
         self.redate_fields(db, key, old, new)
     }
 
-    /// The same where the new deadline is known.
+    /// Replaces a hash's expiry tree entry `old` with `new`.
     #[inline]
     pub(super) fn redate_fields(
         &mut self,
@@ -83,18 +83,17 @@ impl Store {
 }
 
 impl<'a> View<'a> {
-    /// The same root as it looks at `now_ms`: fields that have expired by then are not shown, and do not
-    /// count.
+    /// Returns this view as of `now_ms`: expired fields are hidden and not counted.
     #[must_use]
     pub fn at(self, now_ms: u64) -> View<'a> {
         View { now_ms, ..self }
     }
 
-    /// Whether all fields of a hash have expired: as a key it does not exist any more.
+    /// Whether all fields of a hash have expired, so that the key no longer exists.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the tree of its fields' deadlines is corrupt. Whoever
-    /// has asked may believe what the hash says of its length.
+    /// [`crate::StoreError::Corrupt`] if its field expiry tree is corrupt. After a successful call,
+    /// the hash's reported length can be trusted.
     #[inline]
     pub fn is_spent(&self, record: &Record<'_>) -> Result<bool> {
         match (deadlines_of_fields(record), record.value()) {
@@ -106,11 +105,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// When the first field expires of the hash that `rank` others of its database come before in
-    /// that; `None` behind the last. [`View::key_of`] tells which hash it is.
+    /// Returns the entry at `rank` among a database's hashes, ordered by earliest field expiry.
+    /// [`View::key_of`] resolves it to the hash.
     ///
     /// # Errors
-    /// [`crate::StoreError::Corrupt`] when the expiry tree is corrupt on the way to it.
+    /// [`crate::StoreError::Corrupt`] if the expiry tree is corrupt.
     pub fn deadline_of_fields(&self, db: Db, rank: u64) -> Result<Option<Deadline>> {
         let tree = self.row_word(db, root::EXPIRY)?;
         let keys = Deadlines::rank(self.mem, tree, &[OF_FIELDS, 0, 0])?;

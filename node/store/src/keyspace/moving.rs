@@ -6,9 +6,9 @@ use crate::blob::{self, Body, Meta, Record, Value};
 use crate::error::Result;
 
 impl Store {
-    /// Moves a key to another name, database or both, with type, encoding and deadline, replacing
-    /// what is there; says whether there was something to move. Copies a long value only if it
-    /// changes its database, and either of the two descends from a fork.
+    /// Moves a key to another name or database, with its type, encoding and TTL, replacing any
+    /// existing key. Returns whether the source existed. A large value is copied only between
+    /// databases of which one descends from a fork.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
@@ -19,7 +19,7 @@ impl Store {
         if self.view().shared_upto(db)? | self.view().shared_upto(to_db)? == 0 {
             return self.move_key(db, from, to_db, to);
         }
-        // A block's birth says which forks see it only while it stays in its database.
+        // A block's birth epoch identifies its fork only within its own database.
         Ok(self.copy(db, from, to_db, to)? && self.remove(db, from)?)
     }
 
@@ -32,7 +32,8 @@ impl Store {
         let (meta, at) = (record.meta, record.at);
         artifacts::check_key(meta.ty, to.bytes)?;
         if meta.ty == blob::Type::Json && !blob::is_inline(to.bytes.len(), record.value().len()) {
-            // The longer key leaves no room for the document, which changes its form for that.
+            // With the longer key the document no longer fits inline, so its representation
+            // changes.
             self.copy(db, from, to_db, to)?;
             return self.remove(db, from);
         }
@@ -51,8 +52,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Moves the value of `from` into `to` as a whole new value with `meta`; says whether `from`
-    /// was there. This is how a staged argument becomes a value without being copied.
+    /// Moves the value of `from` to `to` with new metadata. Returns whether `from` existed. This
+    /// turns a staged argument into a value without a copy.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
@@ -73,8 +74,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Copies a key with its type, encoding and deadline, replacing what is there; says whether
-    /// there was something to copy.
+    /// Copies a key with its type, encoding and TTL, replacing any existing key. Returns whether
+    /// the source existed.
     ///
     /// # Errors
     /// [`StoreError::Full`] (nothing is changed); [`StoreError::Corrupt`].

@@ -15,7 +15,7 @@ use crate::list::{self, Sequence};
 use crate::order::Order;
 use crate::trie;
 
-/// A block of a tree that is taken apart, and the pointers in it with what they lead to.
+/// A block of any tree, with its child pointers and their kinds.
 pub(crate) struct Piece {
     pub(crate) at: Offset,
     pub(crate) len: usize,
@@ -23,10 +23,11 @@ pub(crate) struct Piece {
 }
 
 impl View<'_> {
-    /// The piece that a pointer leads to, with the pointers below it; `None` when it leads nowhere.
+    /// Reads the block at `pointer` and its children, or `None` for a null pointer.
     ///
-    /// Lists are worked off from their end. The births of a fork's blocks are read while its descendants are taken
-    /// apart, so a fork stands before them, and older pages stand before the trees on a newer one.
+    /// Lists are processed from the end. Freeing a fork's descendants reads the birth epochs of the
+    /// fork's blocks, so a fork is listed before them, and older pages before the trees on a newer
+    /// one.
     pub(crate) fn piece(&self, pointer: u64, what: u64) -> Result<Option<Piece>> {
         let (mem, at) = (self.mem, pointer & OFFSET_MASK);
         if at == 0 {

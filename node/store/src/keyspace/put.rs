@@ -1,4 +1,4 @@
-//! Putting a blob in the place of its key, and taking it out again.
+//! Inserting, replacing and removing keys.
 
 use super::{Db, Delta, Key, Pile, SlotEntry, Store};
 use crate::blob::{self, Body, Meta, Record, Value, Writing};
@@ -10,7 +10,8 @@ use crate::layout::pool::blob::{KEY_INLINE_MAX, PACKED_MAX};
 use crate::{artifacts, trie};
 
 impl Store {
-    /// A value of this type is about to be written: the pool is marked with types that older builds do not know.
+    /// Sets the pool's feature bit for a type that is about to be written, and counts artifact
+    /// puts.
     pub(crate) fn note_type(&mut self, ty: blob::Type) {
         self.features |= ty.feature();
         if ty == blob::Type::Artifact {
@@ -18,7 +19,7 @@ impl Store {
         }
     }
 
-    /// Inserts a key, or replaces its value, type, encoding and deadline.
+    /// Inserts a key, or replaces its value, type, encoding and TTL.
     ///
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
@@ -31,12 +32,13 @@ impl Store {
         self.note_type(meta.ty);
         if meta.ty == blob::Type::Json {
             if !blob::is_inline(key.bytes.len(), value.len() as u64) {
-                // Only strings lie in chunks. A document that does not fit beside its key is a list of one element.
+                // Only strings are chunked. A document that does not fit inline becomes a
+                // one-element list.
                 return self.build(db, key, meta, |edit| edit.list_push_back(value));
             }
         } else if meta.ty == blob::Type::Artifact {
             artifacts::check_key(meta.ty, key.bytes)?;
-            // The short way would not count its file.
+            // The fast path would not count the artifact's file size.
             let at = self.write_blob(key, meta, &Body::Inline(value))?;
             return self.install(db, key, at);
         } else if meta.ty != blob::Type::String && value.len() > PACKED_MAX {
@@ -60,7 +62,7 @@ impl Store {
         self.install(db, key, at)
     }
 
-    /// Writes a key's blob, which nothing leads to yet.
+    /// Writes a key's blob without linking it.
     #[inline]
     pub(crate) fn write_blob(
         &mut self,
@@ -83,13 +85,13 @@ impl Store {
         let written = Writing { cell }.write(&mut self.heap, 0, key.bytes);
         self.heap.seal(at, len)?;
         if written.is_err() {
-            // The value may be another blob's, too.
+            // The value may be shared with another blob.
             self.free_block(at)?;
         }
         written.map(|()| at)
     }
 
-    /// Writes into the tree of a fresh long blob and renews the blob's CRC.
+    /// Fills a new blob's chunk tree and updates the blob's CRC.
     pub(crate) fn fill_long(
         &mut self,
         at: Offset,
@@ -106,7 +108,7 @@ impl Store {
         done
     }
 
-    /// Makes sure that the place of a blob that nothing leads to yet can be changed, or frees it.
+    /// Ensures space for linking a new blob, or frees it.
     pub(crate) fn ensure_or_free(&mut self, at: Offset) -> Result<()> {
         let ensured = self.heap.alloc.ensure();
         if ensured.is_err() {
@@ -115,7 +117,7 @@ impl Store {
         ensured
     }
 
-    /// Puts a finished blob in the place of its key, and frees what was there.
+    /// Links a finished blob under its key, and frees the one it replaces.
     pub(crate) fn install(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<()> {
         self.ensure_or_free(at)?;
         match self.place(db, key, at) {
@@ -129,7 +131,7 @@ impl Store {
         }
     }
 
-    /// Puts a blob in the place of its key; returns the one that was there.
+    /// Links a blob under its key. Returns the one it replaces.
     pub(super) fn place(&mut self, db: Db, key: &Key<'_>, at: Offset) -> Result<Option<Offset>> {
         self.within(db, |store| store.place_within(db, key, at))
     }
@@ -155,7 +157,7 @@ impl Store {
         Ok(place.old)
     }
 
-    /// Owns the blob of a key that is there, and the path to it.
+    /// Owns an existing key's blob and its path.
     pub(crate) fn own_blob(&mut self, db: Db, key: &Key<'_>) -> Result<(SlotEntry, Offset)> {
         let entry = self.own_slot(db, key.slot)?;
         let entries = self.by_key(key);
@@ -171,7 +173,7 @@ impl Store {
         Ok((entry, at))
     }
 
-    /// The same, where the blob is known to be at `at`. To one of this epoch only blocks of this epoch lead.
+    /// Like `own_blob`, for a blob known to be at `at`. If it is already owned, so is its path.
     #[inline]
     pub(crate) fn own_blob_at(
         &mut self,
@@ -188,12 +190,12 @@ impl Store {
         self.own_blob(db, key)
     }
 
-    /// Counts that a key's content grew by `bytes`. The path must be owned.
+    /// Adds `bytes` to the content counts. The path must be owned.
     pub(crate) fn count_bytes(&mut self, db: Db, entry: SlotEntry, bytes: i64) -> Result<()> {
         self.count(db, entry, Delta { bytes, ..Delta::default() })
     }
 
-    /// Takes a key out of its slot; the caller frees its blob.
+    /// Unlinks a key. The caller frees its blob.
     pub(super) fn take(&mut self, db: Db, key: &Key<'_>) -> Result<Option<Offset>> {
         let root = self.view().trie_of(db, key.slot)?;
         if trie::find(self.mem(), root, key.hash, &self.by_key(key))?.is_none() {
@@ -213,7 +215,7 @@ impl Store {
         Ok(Some(old))
     }
 
-    /// Deletes a key; says whether it was there. Large values are freed later, piece by piece.
+    /// Deletes a key and returns whether it existed. Large values are freed lazily.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
@@ -227,7 +229,7 @@ impl Store {
         })
     }
 
-    /// Sets or clears a key's deadline; says whether the key was there.
+    /// Sets or clears a key's expiry time. Returns whether the key exists.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`]; [`StoreError::Full`] when even the reserve is exhausted.
@@ -254,7 +256,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Writes the value at `at` again under its key with `meta`; a long value's tree moves over.
+    /// Rewrites the blob at `at` with new metadata. The new blob takes over a large value's tree.
     pub(super) fn rewrite(&mut self, db: Db, key: &Key<'_>, at: Offset, meta: Meta) -> Result<()> {
         let new = self.write_again(at, key, meta)?;
         let moved = Record::read(self.mem(), at)?.is_nested();
@@ -278,7 +280,7 @@ impl Store {
         ensured
     }
 
-    /// Frees a blob whose value, if it lies in trees, lives on elsewhere.
+    /// Frees a blob but not its value's trees, which another blob now owns.
     pub(crate) fn free_block(&mut self, at: Offset) -> Result<()> {
         let record = Record::read(&self.heap.mem, at)?;
         let (len, key_tree) = (record.len(), record.key_tree());

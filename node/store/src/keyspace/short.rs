@@ -1,4 +1,4 @@
-//! Short values under their keys: what most writes write.
+//! The fast path for putting small, inline values.
 
 use super::{Db, Delta, Key, Store};
 use crate::alloc::Alloc;
@@ -7,23 +7,23 @@ use crate::error::Result;
 use crate::heap::Offset;
 use crate::trie;
 
-/// What stood in a key's place, as far as it matters once it is replaced.
+/// Summary of the blob being replaced.
 struct Replaced {
     at: Offset,
     /// Bytes of the blob.
     len: usize,
-    /// What it counts as.
+    /// Its contribution to the counts.
     delta: Delta,
     deadline_ms: Option<u64>,
-    /// The expiry tree knows it by this too, for its fields' sake.
+    /// Its earliest field expiry, as indexed in the expiry tree.
     of_fields: Option<u64>,
-    /// Nothing hangs below the blob, and it names no file.
+    /// The blob has no trees and references no artifact.
     is_short: bool,
 }
 
 impl Store {
-    /// Puts a value beside its key, which must both fit in a blob. The way to the key is gone once, and what
-    /// it leads to is read once.
+    /// Puts a key and value that fit in one blob, with one trie descent and one read of the old
+    /// blob.
     pub(super) fn put_short(
         &mut self,
         db: Db,
@@ -31,7 +31,7 @@ impl Store {
         meta: Meta,
         value: &[u8],
     ) -> Result<()> {
-        // From here on nothing stops half way for want of room.
+        // After this, nothing can fail midway for lack of space.
         self.heap.alloc.ensure()?;
         let entry = self.own_slot(db, key.slot)?;
         let by_key = self.by_key(key);
@@ -45,8 +45,8 @@ impl Store {
         {
             let len = blob::blob_len(key.bytes.len(), value.len(), deadline, 0);
             if Alloc::block_bytes(old.len) == Alloc::block_bytes(len) {
-                // No count changes then, and nothing points elsewhere. A key written often is written so, once
-                // an epoch has a blob of its own for it.
+                // Overwrite in place: no count or pointer changes. Hot keys take this path after
+                // their first write in an epoch.
                 blob::overwrite(&mut self.heap, old.at, key.bytes.len(), meta, value)?;
                 return self.redate((db, key, entry), old.deadline_ms, meta.deadline_ms);
             }

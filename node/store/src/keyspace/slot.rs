@@ -1,5 +1,4 @@
-//! One slot as a whole: what it holds, what has changed in it since an earlier moment, and giving all of it
-//! up.
+//! Whole-slot operations: load, changes since an earlier state, and dropping.
 
 use std::collections::HashSet;
 
@@ -13,19 +12,19 @@ use crate::layout::pool::dropped;
 use crate::trie::earliest::{Earliest, Redating};
 use crate::trie::visit_from;
 
-/// What has become of a key.
+/// A change to a key.
 pub enum Change<'c, 'a> {
-    /// It is new, or holds something else.
+    /// The key was added or modified.
     Put(&'c Record<'a>),
-    /// It is gone: its name.
+    /// The key with this name was deleted.
     Gone(&'c [u8]),
 }
 
-/// What somebody does with each change.
+/// Callback for each change.
 pub type EachChange<'c, 'a> = dyn FnMut(Change<'_, 'a>) -> Result<()> + 'c;
 
 impl<'a> View<'a> {
-    /// Keys of a slot that have a deadline, and all bytes that it holds.
+    /// Returns a slot's number of keys with a TTL, and its total bytes.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a slot block is not where it should be.
@@ -36,8 +35,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Shows `each` what a slot holds and did not hold in `before`, an earlier state of the same
-    /// pool; all of it without one. What was only moved inside the pool may be shown too.
+    /// Visits a slot's changes since `before`, an earlier state of the same pool, or all its keys
+    /// without one. Keys that were only relocated may also be reported.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a block on the path is corrupt; any error from `each`.
@@ -53,7 +52,7 @@ impl<'a> View<'a> {
         if trie == trie_before {
             return Ok(());
         }
-        // A value is written to another place when it changes, for what a view sees stays as it is.
+        // Blocks visible to a view are immutable, so a changed value has a new offset.
         let mut gone: HashSet<Offset> = HashSet::new();
         if trie_before != 0 {
             visit_from(self.mem, trie_before, 0, &mut |_, entries| {
@@ -83,8 +82,8 @@ impl<'a> View<'a> {
 }
 
 impl Store {
-    /// Empties a slot of one of the databases 0 to 15. Its keys are freed later, piece by piece;
-    /// their entries in the expiry tree are taken out now, one by one.
+    /// Empties a slot in one of the databases 0 to 15. Its keys are freed lazily, but their expiry
+    /// tree entries are removed now, one by one.
     ///
     /// # Errors
     /// [`crate::StoreError::Full`] when even the reserve is exhausted;

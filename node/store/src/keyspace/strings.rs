@@ -8,8 +8,7 @@ use cairn_protocol::checksum::Checksums;
 use std::sync::Arc;
 
 impl Store {
-    /// Appends to a value that is there; returns its new length. Only its last chunk is written
-    /// again.
+    /// Appends to a value and returns its new length. Only the last chunk is rewritten.
     ///
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
@@ -24,8 +23,8 @@ impl Store {
         self.write_at(db, key, encoding, len, bytes)
     }
 
-    /// Writes `bytes` at `offset` of a value that is there (an absent key counts as an empty string
-    /// without a deadline), filling a gap with zeros; returns its new length.
+    /// Writes `bytes` at `offset`, zero-filling any gap, and returns the new length. A missing key
+    /// counts as an empty string without a TTL.
     ///
     /// # Errors
     /// [`StoreError::Full`] or [`StoreError::TooLong`] (nothing is changed).
@@ -40,7 +39,8 @@ impl Store {
         self.within(db, |store| store.write_at_within(db, key, encoding, offset, bytes))
     }
 
-    /// Has long values take their checksums from these. The caller sets None before it lets go of their bytes.
+    /// Supplies precomputed checksums for large values. The caller must set `None` before releasing
+    /// the bytes that they cover.
     pub fn set_checksums(&mut self, checksums: Option<Arc<Checksums>>) {
         self.heap.checksums = checksums;
     }
@@ -114,8 +114,8 @@ impl Store {
         let at = self.write_blob(key, meta, &body)?;
         let record = Record::read(&self.heap.mem, at)?;
         let (blob_len, cell) = (record.len(), Cell { at: record.fields_at() });
-        // Once the tree is being changed the old blob's root may be gone, so the new blob goes in
-        // whatever happens; bytes that did not fit any more are simply not there.
+        // Modifying the tree may free the old blob's root, so link the new blob even on error.
+        // Bytes that did not fit are left unwritten.
         let done = Writing { cell }.write(&mut self.heap, offset, bytes);
         self.heap.seal(at, blob_len)?;
         if let Some(old) = self.place(db, key, at)? {

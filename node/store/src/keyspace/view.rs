@@ -1,4 +1,4 @@
-//! Reading under a root: the way to a key, and the counts of a database.
+//! Reads under a root: key lookups and database counts.
 
 use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::{SlotId, slot_of};
@@ -12,7 +12,7 @@ use crate::layout::pool::{HEADER, derived, kind, root, slots, state};
 use crate::persist::Mem;
 use crate::trie;
 
-/// Ways to keys whose cache misses overlap.
+/// Lookups prefetched together, to overlap their cache misses.
 const FETCHED_TOGETHER: usize = 16;
 
 /// A root to read from: the live one under the shard's lock, or a pinned one without.
@@ -20,12 +20,12 @@ const FETCHED_TOGETHER: usize = 16;
 pub struct View<'a> {
     pub(crate) mem: &'a Mem,
     pub(crate) root: Offset,
-    /// A database whose root block was looked up before, and that block; or 0.
+    /// A cached lookup: a database and its root block, or 0.
     pub(crate) known: (Db, Offset),
-    /// The catalogue of snapshots; 0 when there is none to be seen from here.
+    /// The snapshot catalog, or 0 if this view has none.
     pub(crate) catalogue: Offset,
     pub(crate) hash_key: [u64; 2],
-    /// Fields of hashes whose deadline is at or before it are not shown; 0 shows all that is stored.
+    /// Hash fields expired at this time are hidden; 0 shows all stored fields.
     pub(crate) now_ms: u64,
 }
 
@@ -41,7 +41,7 @@ impl<'a> View<'a> {
         View::new(self.mem, 0, self.hash_key)
     }
 
-    /// The same with the snapshots that there were.
+    /// Returns this view with a snapshot catalog.
     pub(crate) fn with_catalogue(self, catalogue: Offset) -> View<'a> {
         View { catalogue, ..self }
     }
@@ -56,13 +56,13 @@ impl<'a> View<'a> {
         ByKey { key: key.bytes, hash_key: self.hash_key }
     }
 
-    /// A word of what is known of a database; 0 where it has never had anything.
+    /// Reads a word of a database's row, or 0 if it has no row.
     #[inline(always)]
     pub(crate) fn row_word(&self, db: Db, word: usize) -> Result<u64> {
         self.verified_row(db)?.map_or(Ok(0), |row| self.mem.word(word_of(row, word).at))
     }
 
-    /// As [`row`](Self::row), where the root may be missing or damaged.
+    /// Like [`row`](Self::row), but handles a missing or corrupt root.
     #[inline(always)]
     pub(super) fn verified_row(&self, db: Db) -> Result<Option<Cell>> {
         if self.root == 0 {
@@ -72,7 +72,7 @@ impl<'a> View<'a> {
         self.row(db)
     }
 
-    /// Where that begins which is known of a database.
+    /// Returns the start of a database's row.
     #[inline(always)]
     pub(crate) fn row(&self, db: Db) -> Result<Option<Cell>> {
         match db.0 < Db::CLASSIC {
@@ -134,7 +134,7 @@ impl<'a> View<'a> {
         Ok((low != 0).then(|| low_cell(low, slot % slots::FANOUT)))
     }
 
-    /// Looks a key up, whether or not its deadline has passed.
+    /// Looks up a key, even if it has expired.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -147,15 +147,15 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Fetches what looking these keys up will touch, all of them a step at a time, so that their
-    /// cache misses overlap. Changes nothing; damage is left for `get` to report.
+    /// Prefetches the lookup paths of these keys in lockstep, so that their cache misses overlap.
+    /// Corruption is left for `get` to report.
     pub fn prefetch(&self, keys: &[(Db, Key<'_>)]) {
         for keys in keys.chunks(FETCHED_TOGETHER) {
             View::prefetch_among(keys.iter().map(|(db, key)| (*self, *db, *key)));
         }
     }
 
-    /// The same for up to sixteen keys, each in a pool of its own.
+    /// Prefetches up to sixteen keys, which may be in different pools.
     #[inline]
     pub fn prefetch_among<'v>(keys: impl Iterator<Item = (View<'v>, Db, Key<'v>)>) {
         // The slot table is too large for the nearest caches, so its cells are fetched together too.
@@ -172,7 +172,7 @@ impl<'a> View<'a> {
         );
     }
 
-    /// The same for members of the collection at a key, if they have a trie of their own.
+    /// Prefetches members of a collection, if it has a trie.
     pub fn prefetch_members(&self, db: Db, key: &Key<'_>, names: &[&[u8]]) {
         let Ok(Some(record)) = self.get(db, key) else { return };
         let Value::Tree(roots) = record.value() else { return };
@@ -185,7 +185,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Goes down tries, each from its root to where a hash belongs, a step in each at a time.
+    /// Descends several tries in lockstep, each towards its hash.
     #[inline]
     fn fetch_together<'m>(ways: impl Iterator<Item = Option<(&'m Mem, u64, u64)>>) {
         let mut steps = [None; FETCHED_TOGETHER];
@@ -226,7 +226,7 @@ impl<'a> View<'a> {
         self.len(db) == 0
     }
 
-    /// Keys with a deadline in a database.
+    /// Number of keys with a TTL in a database.
     pub fn expires(&self, db: Db) -> u64 {
         self.row_word(db, root::EXPIRES).unwrap_or(0) & !root::UNLISTED
     }
@@ -236,7 +236,7 @@ impl<'a> View<'a> {
         self.verified_row(db).ok().flatten().map_or(0, |row| self.bytes_in(row))
     }
 
-    /// The bytes of the receipts for one kind of senders, counted as content is.
+    /// Accounted size of the dedup records for one kind of sender.
     pub fn receipt_bytes(&self, kind: SenderKind) -> u64 {
         let bytes = |entry: Cell| -> Result<u64> {
             let count = self.mem.word(entry.at + 8)? & u64::from(u32::MAX);

@@ -1,8 +1,8 @@
-//! Going through a database in hash order: SCAN, KEYS, RANDOMKEY.
+//! Iterates over a database in hash order: SCAN, KEYS, RANDOMKEY.
 //!
-//! Slots in order, hashes in order within a slot. A cursor is the slot and the upper 48 bits of
-//! the hash where the walk goes on, so it needs no state at the server, survives restarts and
-//! failovers, and keeps Redis's guarantee: what is there from beginning to end is seen.
+//! The order is by slot, then by hash. A cursor is the slot and the upper 48 bits of the next hash,
+//! so it needs no server state, survives restarts and failovers, and keeps Redis's guarantee: a key
+//! present throughout a scan is returned.
 
 use super::{Cell, Db, Record, View};
 use crate::error::{Result, StoreError};
@@ -11,18 +11,18 @@ use crate::layout::pool::trie::LEAF_ENTRIES;
 use crate::layout::pool::{HEADER, root, slots};
 use crate::trie::{Position, fetch_leaves, fetch_node, visit_from};
 
-/// What a walk does with a key, or with a member of a collection; `false` ends it.
+/// Callback for each key or member; `false` stops the walk.
 pub type Visit<'v, 'a> = dyn FnMut(&Record<'a>) -> Result<bool> + 'v;
 
 const SLOTS: u64 = (slots::FANOUT * slots::FANOUT) as u64;
-/// Keys of one trie that are counted through to draw one of them.
+/// Largest single-trie database in which a random key is selected by rank.
 const COUNTED_KEYS_MAX: u64 = 1024;
-/// Keys that one step of a sweep gathers, and a leaf more.
+/// Keys gathered per sweep step, plus up to one leaf.
 const SWEPT_KEYS: usize = 48;
-/// Bits of a hash that a cursor keeps; those above them say at which slot it stands.
+/// Hash bits in a cursor. The bits above them hold the slot.
 pub const CURSOR_HASH_BITS: u32 = 48;
 
-/// The cursor at which a walk comes to a hash within a slot. The hash 0 is the slot's beginning.
+/// Returns the cursor for a hash within a slot. Hash 0 is the slot's start.
 #[inline]
 pub fn cursor_at(slot: u64, hash: u64) -> u64 {
     slot << CURSOR_HASH_BITS | hash >> (64 - CURSOR_HASH_BITS)
@@ -35,8 +35,8 @@ pub(super) fn split_cursor(cursor: u64) -> (u64, u64) {
 }
 
 impl<'a> View<'a> {
-    /// Shows `visit` the keys from `cursor` (0 begins) on, in hash order, leaf by leaf; after a
-    /// leaf in which `visit` said `false` it stops. Returns the cursor to go on from, 0 at the end.
+    /// Visits keys in hash order from `cursor` (0 to start), stopping after the leaf in which
+    /// `visit` returns `false`. Returns the next cursor, or 0 at the end.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -52,7 +52,7 @@ impl<'a> View<'a> {
             }
             let position = visit_from(self.mem, trie, from, &mut |end, entries| {
                 go_on &= self.visit_leaf(entries, from, &mut *visit)?;
-                // A leaf so deep that a cursor cannot name its end does not stop a walk.
+                // Do not stop at a leaf too deep for a cursor to represent its end.
                 Ok(go_on || end << CURSOR_HASH_BITS != 0)
             })?;
             match position {
@@ -65,13 +65,14 @@ impl<'a> View<'a> {
         Ok(0)
     }
 
-    /// One key of the leaf around `cursor` or the first behind it: a cheap sample.
+    /// Cheaply samples one key from the leaf at or after `cursor`.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
     pub fn sample(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
         let mut slot = if db.is_flat() { 0 } else { cursor >> CURSOR_HASH_BITS };
-        // In whatever slot: in few that hold many keys each, the first of all would always be drawn.
+        // Use the same hash in every slot. Otherwise, with a few large slots, their first leaves
+        // would always be picked.
         let from = cursor << (64 - CURSOR_HASH_BITS);
         let mut drawn = None;
         while drawn.is_none()
@@ -86,9 +87,8 @@ impl<'a> View<'a> {
         drawn.map(|entry| Record::read(self.mem, entry)).transpose()
     }
 
-    /// Shows `visit` the keys of some leaves from `cursor` on, with their hashes, in no order.
-    /// Returns the cursor to go on from, 0 at the end. A key may be shown again, if leaves were
-    /// joined in between.
+    /// Visits the keys of a few leaves from `cursor`, unordered, with their hashes. Returns the
+    /// next cursor, or 0 at the end. A key may be visited twice if leaves merge between calls.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -110,8 +110,8 @@ impl<'a> View<'a> {
         Ok(next)
     }
 
-    /// Starts fetching the blobs of those leaves, and shows `each` their places. Blobs and nodes lie anywhere, so
-    /// a walk that reads one after the other mostly waits for memory.
+    /// Prefetches the blobs of a few leaves from `cursor`, and passes their offsets to `each`.
+    /// Blocks are scattered, so reading them one by one would mostly stall on memory.
     pub(crate) fn fetch_blobs(
         &self,
         db: Db,
@@ -136,7 +136,7 @@ impl<'a> View<'a> {
             }
             let position = visit_from(self.mem, trie, from, &mut |_, entries| {
                 for &entry in entries {
-                    // Header, deadline and a short key may lie in two lines.
+                    // Header, expiry time and a short key may span two cache lines.
                     self.mem.prefetch(entry);
                     self.mem.prefetch(entry + 47);
                 }
@@ -152,7 +152,7 @@ impl<'a> View<'a> {
         Ok(0)
     }
 
-    /// Shows the keys of a leaf at or above `from`, by hash; `false` when any of them said so.
+    /// Visits a leaf's keys from hash `from` on, in order. Returns `false` if any call did.
     pub(crate) fn visit_leaf(
         &self,
         entries: &[Offset],
@@ -214,9 +214,8 @@ impl<'a> View<'a> {
         Ok(None)
     }
 
-    /// A key drawn by `seed`: every key is as likely as any other. In a large database with one
-    /// trie, the key is the next one after a hash that is drawn, so a key after a wide gap is more
-    /// likely.
+    /// Picks a key uniformly at random. In a large single-trie database it instead picks the
+    /// successor of a random hash, which favors keys after wide gaps.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] when a block on the path is corrupt.
@@ -241,7 +240,7 @@ impl<'a> View<'a> {
         Err(StoreError::corrupt("a database with fewer keys than it counts", self.root))
     }
 
-    /// The first key at or after a cursor; after the last key, the first of all.
+    /// Returns the first key at or after a cursor, wrapping around at the end.
     fn first_from(&self, db: Db, cursor: u64) -> Result<Option<Record<'a>>> {
         let mut first = None;
         for from in [cursor, 0] {

@@ -1,20 +1,20 @@
-//! Drawing a slot as often as its keys deserve. Hash tags may put most keys of a database into one.
+//! Samples slots weighted by key count. Hash tags may put most of a database's keys in one slot.
 
 use super::{Db, View};
 use crate::layout::pool::{HEADER, root, slots};
 use crate::persist::Mem;
 use crate::trie::earliest::body_words;
 
-/// How many keys the slots of a database have. Those in a damaged table have none.
+/// Key counts of a database's slots. Slots in a corrupt table count as empty.
 pub struct SlotWeights<'a> {
     mem: &'a Mem,
     only_expiring: bool,
-    /// Each lower table, with the keys of those before it.
+    /// Each lower table, with the number of keys before it.
     tables: Vec<(u64, u64)>,
 }
 
 impl<'a> View<'a> {
-    /// Counts the keys of all slots, or those with a deadline, in some ten microseconds.
+    /// Counts all keys, or those with a TTL, by slot. Takes tens of microseconds.
     pub fn slot_weights(&self, db: Db, only_expiring: bool) -> SlotWeights<'a> {
         let mut weights = SlotWeights { mem: self.mem, only_expiring, tables: Vec::new() };
         let high = self.row_word(db, root::SLOTS).ok().filter(|high| *high != 0 && !db.is_flat());
@@ -37,7 +37,7 @@ impl SlotWeights<'_> {
         Some(entries.iter().map(move |entry| u64::from(u32::from_le_bytes(entry[half]))))
     }
 
-    /// The slot of the key that has `rank` others before it.
+    /// Returns the slot of the key at `rank`.
     pub fn slot_of(&self, rank: u64) -> u64 {
         let table = self.tables.partition_point(|(_, before)| *before <= rank).saturating_sub(1);
         let Some(&(low, mut upto)) = self.tables.get(table) else { return 0 };

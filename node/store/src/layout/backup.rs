@@ -1,21 +1,22 @@
-//! The bytes of a backup: the pools of one moment, in a file or a stream that stands on its own.
+//! The backup format: a self-contained, point-in-time copy of the pools, as a file or stream.
 //!
-//! Version 1 is one pool as of one commit:
+//! Version 1 is one pool as of one checkpoint:
 //! ```text
 //! header                 256 B
-//! the pool's head        as it travels to another node: [`super::transfer::head`]
+//! the pool's head        as in a snapshot transfer: [`super::transfer::head`]
 //! for each chunk:        length u32, the chunk: [`super::transfer::chunk`]
 //! 0 u32                  no more chunks
 //! end                     28 B
 //! ```
-//! Version 2 is data that are spread over several shards:
+//! Version 2 is sharded data:
 //! ```text
 //! header                 256 B
-//! for each shard:        its number u32, rising; its pool, as in version 1, with the same id
+//! for each shard:        its number u32, ascending; its pool, as in version 1, with the same id
 //! end                     28 B
 //! ```
-//! Commits of several pools have no common moment. So each of them but the first shard's, which holds
-//! no data, has that moment as a snapshot named [`moment`], and is to be brought back to it.
+//! Checkpoints of different pools are not synchronized. So each pool except the first shard's,
+//! which holds no data, has a snapshot named by [`moment`], and must be rolled back to it on
+//! restore.
 //!
 //! Version 3 is data with artifacts:
 //! ```text
@@ -25,40 +26,40 @@
 //! end                     28 B
 //! ```
 //!
-//! The header is as long in every version, and its first 96 bytes mean the same, so that a build
-//! can say whose backup it does not read. Little-endian, reserved bytes zero.
+//! The header's length and its first 96 bytes are the same in every version, so a build can report
+//! which build wrote an unsupported backup. Little-endian, reserved bytes zero.
 
 /// The newest format that this build writes and reads.
 pub const VERSION: u32 = WITH_ARTIFACTS;
-/// That of one pool.
+/// Format version for a single pool.
 pub const ONE: u32 = 1;
-/// That of several.
+/// Format version for several shards.
 pub const SEVERAL: u32 = 2;
-/// That of pools with their artifacts.
+/// Format version for pools with artifacts.
 pub const WITH_ARTIFACTS: u32 = 3;
-/// Features that a build must know to read a backup. Those that it need not know stand in `compat`.
+/// Features that a build must support to read a backup. Optional ones go in `compat`.
 pub const INCOMPAT: u64 = 0;
 
-/// How the snapshots begin that backups take. No client's has such a name.
+/// Name prefix of the snapshots that backups take. No client snapshot has it.
 pub const MOMENTS: &[u8] = b"\0backup:";
 
-/// The snapshot that holds the moment of the backup with that id.
+/// Returns the snapshot name for the backup with this id.
 pub fn moment(id: &[u8; 16]) -> Vec<u8> {
     let id = u128::from_be_bytes(*id);
     [MOMENTS, format!("{id:032x}").as_bytes()].concat()
 }
 
-/// What stands first.
+/// The backup header.
 ///
 /// ```text
 ///   0  magic                8 B
 ///   8  version u32          12 crc32 u32 of these 256 bytes, with these four as zeros
 ///  16  compat u64           24 incompat u64
-///  32  written by          48 B of text, zeros behind it: the build
-///  80  id                  16 B, drawn for each backup
+///  32  written by          48 B of text, zero-padded: the build
+///  80  id                  16 B, random for each backup
 ///  96  begun at u64        ms since 1970, by the clock of the node that was asked
 /// 104  applied term u64   112 applied index u64: the last log entry in it
-/// 120  clock ms u64        the shard's time at that entry; of several the first shard's
+/// 120  clock ms u64        the shard's time at that entry; if sharded, the first shard's
 /// 128  keys u64           136 live bytes u64
 /// 144  chunks u64         152 shards u64, 0 in version 1
 /// 160  artifacts u64       0 before version 3
@@ -87,12 +88,12 @@ pub mod header {
     const _: () = assert!(WRITTEN_BY + WRITTEN_BY_MAX == ID && ID + 16 == BEGUN_MS);
 }
 
-/// What stands last: without it a backup was cut short.
+/// The trailer. A backup without it is truncated.
 ///
 /// ```text
 ///  0  magic                8 B
-///  8  bytes u64            before this end
-/// 16  chunks u64           or, around several pools or artifacts, how many
+///  8  bytes u64            before this trailer
+/// 16  chunks u64           or the number of pools or artifacts
 /// 24  crc32 u32            of all before it, from the header's first byte on
 /// ```
 pub mod end {

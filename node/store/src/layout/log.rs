@@ -1,9 +1,9 @@
-//! The bytes of the Raft log: segment files `NNNNNN.seg` in `<dir>/log/`.
+//! The Raft log format: segment files `NNNNNN.seg` in `<dir>/log/`.
 //!
 //! Everything is little-endian; reserved bytes are zero. A segment is a header sector followed by
-//! batches; a batch is what one write made durable: one or more records without a gap between
-//! them. What lies after the last whole batch of the newest segment is meaningless: zeros in a
-//! fresh file, what an earlier generation left in a recycled one.
+//! batches. A batch is one or more contiguous records made durable by one write. Bytes after the
+//! last complete batch of the newest segment are meaningless: zeros in a new file, or stale data in
+//! a recycled one.
 //!
 //! ```text
 //! 0           512                                                     segment_bytes
@@ -13,11 +13,11 @@
 //! +-----------+--------------+--------+-----------------+-- - - - - - -+
 //! ```
 //!
-//! What is assumed of the medium: on files, a 512-byte sector is written whole or not at all; should
-//! one tear all the same, its checksum says so and the log refuses to open. In memory (tmpfs, DAX)
-//! only an aligned word of eight bytes is: there the header of a recycled segment is replaced in
-//! three steps, each durable before the next. The magic becomes "CAIRNOPN", the rest is written, the
-//! magic comes back. A file with that magic held nothing that is needed, and goes at the next open.
+//! Storage assumptions: on files, 512-byte sector writes are atomic; if one tears anyway, its
+//! checksum fails and the log refuses to open. In memory (tmpfs, DAX) only aligned 8-byte writes
+//! are atomic, so a recycled segment's header is replaced in three steps, each durable before the
+//! next: set the magic to "CAIRNOPN", write the rest, and restore the magic. A file with that magic
+//! holds nothing needed, and is deleted at the next open.
 //!
 //! ## Segment header, 512 bytes
 //! ```text
@@ -26,7 +26,7 @@
 //!  16  incompat u32         | 20 ro_compat u32
 //!  24  uuid [16]            of the log: files of two nodes never mix; salts the record checksums
 //!  40  boot_id [16]         of the machine that opened this segment
-//!  56  generation u64       0 = spare, never opened; else unique for ever
+//!  56  generation u64       0 = spare, never opened; else never reused
 //!  64  segment_bytes u64    the file's length
 //!  72  file_number u32      the NNNNNN of its own name | 76 prev_file u32
 //!  80  prev_generation u64  the segment before this one, 0 = none
@@ -38,9 +38,9 @@
 //!
 //! ## Record header, 56 bytes, then the payload, then zeros to a multiple of 8
 //! ```text
-//!   0  crc32 u32        of bytes 4..56, begun with the crc32 of uuid and generation
+//!   0  crc32 u32        of bytes 4..56, seeded with the crc32 of uuid and generation
 //!   4  payload_crc u32
-//!   8  generation u64   of its segment: what an earlier one left never looks alive
+//!   8  generation u64   of its segment: stale records never look valid
 //!  16  durable_to u32   bytes of this segment known durable when this was written
 //!  20  batch_end u32    where its batch ends
 //!  24  prev_crc u32     the crc32 of the record before, across segments
@@ -82,7 +82,7 @@ pub const INCOMPAT: u32 = 0;
 /// Features a build must know to write to the log. None yet.
 pub const RO_COMPAT: u32 = 0;
 
-/// What a medium writes whole or not at all.
+/// The unit of atomic writes.
 pub const SECTOR_BYTES: usize = 512;
 /// Length of the segment header: one sector, so that a crash leaves the old one or the new one.
 pub const HEADER_BYTES: usize = 512;
@@ -92,14 +92,14 @@ pub const RECORD_BYTES: usize = 56;
 pub const ALIGN: usize = 8;
 /// Length of a segment unless the options say otherwise.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
-/// Length of a segment on a small medium: as short as takes the longest entry.
+/// Segment length on small devices: just enough for the largest entry.
 pub const SHORT_SEGMENT_BYTES: u64 = 9 << 20;
 /// Shortest segment that makes sense (tests use it).
 pub const MIN_SEGMENT_BYTES: u64 = 4096;
 /// Longest segment: offsets are 32 bits wide.
 pub const MAX_SEGMENT_BYTES: u64 = 1 << 30;
-/// Largest payload of a record in a segment of the usual length: 8 MiB and some slack for the
-/// framing of those who speak of 8 MiB. What is larger is staged in pieces by the layers above.
+/// Maximum record payload in a normal segment: 8 MiB plus slack for the caller's framing. Higher
+/// layers stage anything larger in chunks.
 pub const MAX_PAYLOAD_BYTES: usize = (8 << 20) + (64 << 10);
 
 /// Largest payload of a record in segments of that length.
@@ -163,7 +163,7 @@ pub mod record {
     pub const PAYLOAD_CRC: usize = 4;
     /// Generation of the segment.
     pub const GENERATION: usize = 8;
-    /// What was durable when it was written.
+    /// The segment's durable length when the record was written.
     pub const DURABLE_TO: usize = 16;
     /// End of the batch.
     pub const BATCH_END: usize = 20;
@@ -191,11 +191,11 @@ pub mod kind {
     pub const NORMAL: u8 = 1;
     /// An entry with a membership.
     pub const MEMBERSHIP: u8 = 2;
-    /// An entry with nothing, by which a leader begins its term.
+    /// An empty entry, with which a leader begins its term.
     pub const BLANK: u8 = 3;
     /// A vote.
     pub const VOTE: u8 = 4;
-    /// Entries after an index are void.
+    /// Entries after an index are discarded.
     pub const TRUNCATE: u8 = 5;
     /// Entries up to an index are no longer needed.
     pub const PURGE: u8 = 6;
@@ -203,17 +203,17 @@ pub mod kind {
     pub const MARK: u8 = 7;
 }
 
-/// Flag of an entry: a copy of one that lies in an older segment, which it sets free.
+/// Entry flag: relocated from an older segment, so that segment can be freed.
 pub const FLAG_MOVED: u8 = 1;
 /// Flag of a truncate: no entry is kept.
 pub const FLAG_NOTHING: u8 = 2;
-/// Flag of a truncate, beside that one: the shard is no longer here, and its vote and what was purged are
-/// forgotten with the rest. Only a node with several shards writes it.
+/// Truncate flag, set with `FLAG_NOTHING`: the shard has left this node, so its vote and purge
+/// state are dropped too. Only a node with several shards writes it.
 pub const FLAG_FORGOTTEN: u8 = 4;
 
 /// Offsets and bits in the payload of a mark.
 pub mod mark {
-    /// Which of the following are there.
+    /// Flags for the fields that are present.
     pub const PRESENT: usize = 0;
     /// Index of the first entry held.
     pub const FIRST: usize = 8;

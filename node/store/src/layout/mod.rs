@@ -1,4 +1,4 @@
-//! Every byte on media, one submodule a file kind. Little-endian, reserved bytes zero.
+//! On-disk formats, one submodule per kind of file. Little-endian; reserved bytes are zero.
 
 pub mod backup;
 pub mod log;

@@ -1,4 +1,4 @@
-//! The bytes of a pool file: superblocks, extents, slab records, and the blocks inside slabs.
+//! The pool file format: superblocks, extents, slab records, and the blocks inside slabs.
 //!
 //! ```text
 //! 0          superblock copy 0 (4 KiB)
@@ -7,11 +7,11 @@
 //! 174 MiB    group 1: ...
 //! ```
 //! A group's record extent holds 24 KiB for each of its 85 data extents: two copies of 32 slab
-//! records, 12 KiB each, so that the copies never share a 4 KiB page. Nothing else is at a
-//! computed place; all other blocks live in slabs and are found from the data root.
+//! records, 12 KiB each, so that the copies never share a 4 KiB page. Nothing else is at a computed
+//! offset; all other blocks live in slabs and are found from the data root.
 //!
-//! What this format assumes of the medium: writing a page rewrites its unchanged bytes as they
-//! were, and a tear happens between 512-byte sectors (files) or 8-byte words (DAX), not inside.
+//! Storage assumptions: writing a page rewrites its unchanged bytes as they were, and a tear
+//! happens between 512-byte sectors (files) or 8-byte words (DAX), not inside.
 
 /// Bytes of a page, the unit in which page-cached media persist.
 pub const PAGE: u64 = 4096;
@@ -21,7 +21,7 @@ pub const EXTENT: u64 = 2 << 20;
 pub const SLAB: u64 = 64 << 10;
 /// Slabs in an extent.
 pub const SLABS_PER_EXTENT: u64 = EXTENT / SLAB;
-/// Data extents in a group, behind the extent with their slab records.
+/// Data extents in a group, after the extent with their slab records.
 pub const GROUP_DATA_EXTENTS: u64 = EXTENT / RECORDS_PER_EXTENT_BYTES;
 /// Bytes of a group.
 pub const GROUP: u64 = (GROUP_DATA_EXTENTS + 1) * EXTENT;
@@ -30,7 +30,7 @@ pub const GROUPS_AT: u64 = EXTENT;
 
 // ---------------------------------------------------------------- superblock
 
-/// Opens a superblock.
+/// First bytes of a superblock.
 pub const MAGIC: [u8; 8] = *b"CAIRNPL\x01";
 /// The format this build writes, and the newest it reads.
 pub const VERSION: u32 = 1;
@@ -50,39 +50,38 @@ pub const INCOMPAT: u32 = FILLS_LIMIT
     | ARTIFACTS
     | FOURTH_ENGINE
     | FIFTH_ENGINE;
-/// That of them which a pool gets when its group's memory limit admits content up to itself: an older
-/// build would refuse writes that the other replicas take.
+/// Content may use the full memory limit. An older build would refuse writes that other replicas
+/// accept.
 pub const FILLS_LIMIT: u32 = 1;
-/// And that which it gets when some keys are in other pools: an older build would serve what is left.
+/// The data is sharded. An older build would serve only this pool's keys.
 pub const SPREAD: u32 = 16;
-/// And that which it gets with its first stream, which an older build would take for damage.
+/// The pool has held a stream, which an older build would treat as corruption.
 pub const STREAMS: u32 = 2;
-/// And that which it gets with its first key, field or member that does not fit in a blob.
+/// The pool has held a key, field or member that does not fit in a blob.
 pub const OVERFLOWING_KEYS: u32 = 4;
-/// And that which it gets with the first field of a hash that has a deadline.
+/// The pool has held a hash field with a TTL.
 pub const FIELD_DEADLINES: u32 = 8;
-/// And that which it gets with the first entry of a stream that a consumer has given back, or that its
-/// producer has named: an older build would take for damage what streams keep of that.
+/// A stream entry was released by its consumer or given a producer id. An older build would treat
+/// that metadata as corruption.
 pub const NEWER_STREAMS: u32 = 32;
-/// And that which it gets with the first record that follows from a database's keys: an older build would not
-/// keep it up.
+/// The pool has held derived data, which an older build would not keep up to date.
 pub const DERIVED: u32 = 128;
-/// And that which it gets with its first JSON document, which an older build would take for damage.
+/// The pool has held a JSON document, which an older build would treat as corruption.
 pub const JSON: u32 = 256;
-/// And that which it gets with the first field of a hash that has a number, which an older build would take for damage.
+/// The pool has held a numbered hash field, which an older build would treat as corruption.
 pub const NUMBERED_FIELDS: u32 = 512;
 /// The pool has a table of databases, whose keys an older build would not see.
 pub const DATABASES: u32 = 1024;
-/// The pool has named an artifact, whose key an older build would take for damage.
+/// The pool has referenced an artifact, whose key an older build would treat as corruption.
 pub const ARTIFACTS: u32 = 2048;
-/// Entries follow the rules of engine version 4, so an older build would apply them otherwise.
+/// Entries follow the rules of engine version 4; an older build would apply them differently.
 pub const FOURTH_ENGINE: u32 = 4096;
-/// The same for engine version 5.
+/// Entries follow the rules of engine version 5.
 pub const FIFTH_ENGINE: u32 = 8192;
 /// Features without which a build may only read the pool.
 pub const RO_COMPAT: u32 = 0;
 
-/// Where the two superblock copies lie.
+/// Offsets of the two superblock copies.
 pub const SUPERBLOCK_AT: [u64; 2] = [0, 1 << 20];
 /// Bytes of a superblock copy.
 pub const SUPERBLOCK: usize = 4096;
@@ -102,12 +101,12 @@ pub const SUPERBLOCK: usize = 4096;
 ///   96  hash key            16 B
 ///  112  extents u64         data extents in the file
 ///  120  live bytes u64      of all blocks reachable from the root
-///  128  snapshots u64       catalogue of snapshots, 0 = none
-///  136  membership len u32  140 void count u32
+///  128  snapshots u64       snapshot catalog, 0 = none
+///  136  membership len u32  140 aborted range count u32
 ///  144  limit bytes u64     the shard's replicated memory limit, 0 = not set yet
 ///  152  reserved
 /// 1024  membership          up to 1024 B, opaque to the store
-/// 2048  void ranges         up to 64 of {after u64, up to and including u64}
+/// 2048  aborted ranges      up to 64 of {after u64, up to and including u64}
 /// 3072  reserved
 /// 4092  crc32 of bytes 0..4092
 /// ```
@@ -147,12 +146,12 @@ pub mod sb {
 /// Bytes of a slab record.
 ///
 /// ```text
-///  0  epoch u64        of the commit that wrote it, 0 = never written
+///  0  epoch u64        of the checkpoint that wrote it, 0 = never written
 ///  8  crc32 u32        of bytes 0..8 and 12..288
 /// 12  class u8         index into CLASS_BYTES
 /// 13  reserved
-/// 16  epoch u64        again: a tear, on media that tear between words, leaves one that was not
-///                      committed; damage does not
+/// 16  epoch u64        repeated: a write torn between words leaves an epoch that was not
+///                      checkpointed; corruption does not
 /// 24  reserved
 /// 32  bitmap           256 B, bit i = block i is live in that epoch
 /// ```
@@ -213,7 +212,7 @@ pub const fn file_bytes(extents: u64) -> u64 {
     if extents == 0 { GROUPS_AT } else { extent_at(extents - 1) + EXTENT }
 }
 
-/// Bytes of data extents and their records that a file of `file_bytes` has room for.
+/// Bytes of data extents and their records that fit in a file of `file_bytes`.
 pub const fn capacity_within(file_bytes: u64) -> u64 {
     let left = file_bytes.saturating_sub(GROUPS_AT);
     let last_group = (left % GROUP / EXTENT).saturating_sub(1);
@@ -267,28 +266,28 @@ const _: () = assert!(CLASS_BYTES[66] as usize == BLOCK_MAX);
 
 // --------------------------------------------------------------------- blocks
 
-/// Every block opens with 16 bytes.
+/// Size of the header that starts every block.
 ///
 /// ```text
 ///  0  birth u48      epoch in which the block was written
-///  6  kind u8        what it is
-///  7  aux u8         the kind's own
-///  8  count u32      the kind's own
-/// 12  crc32 u32      of the whole class size with these four as zeros, begun with the offset's
+///  6  kind u8        block kind
+///  7  aux u8         kind-specific
+///  8  count u32      kind-specific
+/// 12  crc32 u32      of the whole class size with these four as zeros, seeded with the offset's
 ///                    low half
 /// ```
 pub const HEADER: usize = 16;
 /// Offset of a block's crc32.
 pub const BLOCK_CRC: usize = 12;
 
-/// What a block is.
+/// Block kinds.
 pub mod kind {
     #![allow(missing_docs)]
     /// The root of all databases.
     pub const ROOT: u8 = 1;
     /// Slots, upper level: 128 pointers.
     pub const SLOTS_HIGH: u8 = 2;
-    /// Slots, lower level: 128 of {trie, keys and deadlines, bytes}.
+    /// Slots, lower level: 128 of {trie, key and TTL counts, bytes}.
     pub const SLOTS_LOW: u8 = 3;
     /// A trie directory.
     pub const DIRECTORY: u8 = 4;
@@ -306,15 +305,15 @@ pub mod kind {
     pub const DROPPED: u8 = 10;
     /// A chunk of a list.
     pub const LIST_CHUNK: u8 = 11;
-    /// The catalogue of snapshots.
+    /// The snapshot catalog.
     pub const CATALOGUE: u8 = 12;
     /// A snapshot.
     pub const SNAPSHOT: u8 = 13;
     /// A page of blocks that only snapshots see.
     pub const KEPT: u8 = 14;
-    /// What a dropped snapshot, or a rollback, left to be sorted.
+    /// Garbage from a dropped snapshot or a rollback.
     pub const GARBAGE: u8 = 15;
-    /// Rows of what follows from the keys of each database.
+    /// Rows for the databases' derived data.
     pub const DERIVED: u8 = 16;
     /// The table of databases, and their sums.
     pub const TABLE: u8 = 17;
@@ -328,25 +327,24 @@ pub mod kind {
 pub const OFFSET_BITS: u32 = 48;
 /// The offset of a tagged pointer.
 pub const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
-/// Birth epochs have as many bits.
+/// Mask of a 48-bit birth epoch.
 pub const BIRTH_MASK: u64 = (1 << 48) - 1;
 
 /// Root block: a row of words for each database, then the shard's own.
 ///
 /// ```text
-///  16 + 40 d   database d of 17: {slots, keys, keys with a deadline, bytes, expiry tree}
+///  16 + 40 d   database d of 17: {slots, keys, keys with a TTL, bytes, expiry tree}
 /// 696          dropped trees
 /// 704          bit i: the shard's setting i is not its default
 /// 712 + 8 i    setting i of 13, 0 where it is its default
 /// 816          the table of databases, see `table`; bit d of the tag: database d has a root block
-/// 824          what follows from the keys of databases, see `derived`; 0 = nothing
+/// 824          derived data, see `derived`; 0 = nothing
 /// ```
-/// What a setting means is the engine's business: they lie here because they decide what operations
-/// do, and so must travel with the data.
-/// Each database has an expiry tree of its own, so that FLUSHDB and SWAPDB need not touch a key. Its
-/// entries are {deadline, slot, hash, keys that share these}; the top bit of a deadline is set where it
-/// is that of a hash's first field to expire. From engine version 4 on no key's own deadline is listed there
-/// any more: see [`earliest`].
+/// Settings are opaque to the store. They are stored here because they affect how operations are
+/// applied, and so must travel with the data. Each database has an expiry tree of its own, so that
+/// FLUSHDB and SWAPDB need not touch a key. Its entries are {expiry time, slot, hash, keys that
+/// share these}; the time's top bit marks a hash's earliest field expiry. From engine version 4 on,
+/// key expiry times are no longer listed there: see [`earliest`].
 pub mod root {
     #![allow(missing_docs)]
     pub const DATABASES: usize = 17;
@@ -372,8 +370,8 @@ pub mod root {
     const _: () = assert!((DERIVED + 1) * 8 == LEN);
 }
 
-/// What follows from the keys of databases, such as indexes: a row for each of the 16 that clients see, of the same
-/// words as the root block has for its keys.
+/// Derived data, such as indexes: one row for each of the databases 0 to 15, laid out like the root
+/// block's rows.
 pub mod derived {
     #![allow(missing_docs)]
     use super::root::ROW_WORDS;
@@ -389,15 +387,16 @@ pub mod derived {
 /// The table of databases: three B+trees, and sums over the databases that have no row in the root.
 ///
 /// ```text
-///  16  blocks         {place -> root block or fork}
-///  24  due            {ms, database}: the leader has something to do for the database then
-///  32  unsettled      {place}: background work waits there
+///  16  blocks         {table key -> root block or fork}
+///  24  due            {ms, database}: maintenance is due at that time
+///  32  unsettled      {table key}: pending background work
 ///  40  forks          how many were ever made
-///  48  databases      56 snapshots      64 keys      72 keys with a deadline
+///  48  databases      56 snapshots      64 keys      72 keys with a TTL
 ///  80  content bytes  88 content bytes of derived data
 /// ```
-/// A fork's place is its serial number. A database's place has the top bit set, its unit from bit 48 on, the upper
-/// 18 bits of its family from bit 21 on, and its number in the family below them.
+/// A fork's table key is its serial number. A database's table key has the top bit set, its unit
+/// from bit 48 on, the upper 18 bits of its family from bit 21 on, and its number in the family
+/// below them.
 pub mod table {
     #![allow(missing_docs)]
     pub const BLOCKS: usize = 2;
@@ -413,15 +412,15 @@ pub mod table {
     pub const LEN: usize = 96;
 }
 
-/// The root block of a database, and a fork. Both begin with a state: keys, and where they descend from.
+/// The root block of a database, and a fork. Both begin with a state: rows and ancestry.
 ///
 /// ```text
 ///  16  a row for the keys            56  a row for derived data; both are zero for the databases 0 to 15
-///  96  the place of the parent fork  104 the parent's epoch; both are zero without a parent
+///  96  table key of the parent fork  104 the parent's epoch; both are zero without a parent
 /// 112  left: pages of dropped trees that the parent sees and this state does not
 /// 120  unsorted: the same, with blocks among them that are newer than the parent
 ///
-/// fork      128 children   136 the XOR of their places
+/// fork      128 children   136 the XOR of their table keys
 /// database  header: aux = role, count = length of the name
 ///           128 number     136 due_ms, 0 = never      144 used_ms      152 made_ms      160 ttl_ms
 ///           168 limit bytes                           176 inherited bytes
@@ -431,10 +430,10 @@ pub mod table {
 ///           208 name
 /// tenant's  header: count = 48 + length of the name
 ///           208 bytes of its artifacts; in the first of the family: 216 those of the members 0 to 15
-///           224 history: bytes at most    232 bytes as weighed    240 bytes replaced    248 the same at the weighing
+///           224 history: bytes at most    232 bytes as measured   240 bytes replaced    248 the same when measured
 ///           256 name
 /// ```
-/// In the row of a family from 16 on, a trie stands in the place of the slots.
+/// In the row of a family from 16 on, a trie replaces the slots.
 pub mod state {
     #![allow(missing_docs)]
     use super::root::ROW_WORDS;
@@ -478,19 +477,20 @@ pub mod slots {
     #![allow(missing_docs)]
     pub const FANOUT: usize = 128;
     pub const HIGH_LEN: usize = super::HEADER + FANOUT * 8;
-    /// Words of a slot's entry: {trie, keys u32 | deadlines u32 << 32, bytes}.
+    /// Words of a slot's entry: {trie, keys u32 | keys with a TTL u32 << 32, bytes}.
     pub const ENTRY_WORDS: usize = 3;
     pub const LOW_LEN: usize = super::HEADER + FANOUT * ENTRY_WORDS * 8;
 }
 
-/// The earliest deadline of the keys below a table of slots, a directory or a leaf, in that block's header.
+/// The earliest expiry time of the keys below a slot table, directory or leaf, stored in that
+/// block's header.
 ///
-/// It has 36 bits: `aux` above the upper 28 bits of `count`. They hold `NEVER - deadline_ms / 64`, and 1 at the least.
-/// So zeros say that there is none.
+/// It has 36 bits: `aux` above the upper 28 bits of `count`. They hold `NEVER - deadline_ms / 64`,
+/// but at least 1, so zero means no expiry.
 pub mod earliest {
     #![allow(missing_docs)]
     pub const TICK_BITS: u32 = 6;
-    /// Bits of `count` that stay the block's own.
+    /// Low bits of `count` that keep their usual meaning.
     pub const OWN_BITS: u32 = 4;
     pub const OWN_MASK: u32 = (1 << OWN_BITS) - 1;
     pub const NEVER: u64 = (1 << (40 - OWN_BITS)) - 1;
@@ -516,15 +516,15 @@ pub mod trie {
     const _: () = assert!(LEAF_LEN == 128 && directory_len(K_MAX) == 528);
 }
 
-/// Elements of a stream's second list are {length u8 < 255, name, value}, or {255, length u16, name,
-/// value}, and stand in order by name.
+/// Elements of a stream's second list are {length u8 < 255, name, value}, or {255, length u16,
+/// name, value}, and are sorted by name.
 pub mod named {
     #![allow(missing_docs)]
-    /// In place of a length: it follows as u16.
+    /// Length escape: a u16 length follows.
     pub const LONG: u8 = 255;
     /// The longest name that a client may give. It becomes part of an element's name, or its value.
     pub const NAME_MAX: usize = super::blob::KEY_INLINE_MAX;
-    /// Name and value together, so that an element lies in one piece.
+    /// Maximum combined length of name and value, so that an element is contiguous.
     pub const ELEMENT_MAX: usize = NAME_MAX + 1000;
     const _: () = assert!(super::HEADER + 16 + 3 + ELEMENT_MAX <= super::BLOCK_MAX);
 }
@@ -538,19 +538,19 @@ pub mod named {
 ///     [key length u64]      flag LONG_KEY: the key length above is 0
 ///     [tree u64, length u64] flag NESTED, a string: the value is chunks below a tree
 ///     [tree u64, elements u64, bytes u64, order u64]
-///                           flag NESTED, a collection: members or chunks, what the elements
-///                           count as, and a sorted set's order, the deadlines of a hash's
+///                           flag NESTED, a collection: members or chunks, their accounted
+///                           size, and a sorted set's order, the expiry tree of a hash's
 ///                           fields or a stream's second list
-///     [bytes u64, 7 words]  flag NESTED, a stream: what the second list counts as, and what the
-///                           engine knows of the stream as a whole
+///     [bytes u64, 7 words]  flag NESTED, a stream: the second list's accounted size, and the
+///                           engine's stream-wide metadata
 ///     key, value            no value with NESTED
 /// ```
-/// A collection without NESTED is packed into the value. In the place of a key that is longer than
-/// KEY_INLINE_MAX stands {tree u64, hash u64}: the key is chunks below that tree, as a long value is,
-/// and this is its keyed hash.
+/// A collection without NESTED is packed into the value. A key longer than KEY_INLINE_MAX is
+/// replaced by {tree u64, hash u64}: its chunk tree and its keyed hash.
 ///
-/// A field of a small hash may have the type NUMBERED: a string of up to 255 bytes, whose number stands in bytes 8
-/// and 11. The hash's own blob has the next number in the place of the inline value length.
+/// A field of a small hash may have the type NUMBERED: a string of up to 255 bytes, whose number is
+/// in bytes 8 and 11. The hash's own blob has the next number in the place of the inline value
+/// length.
 pub mod blob {
     #![allow(missing_docs)]
     pub const DEADLINE: u8 = 0x10;
@@ -560,11 +560,11 @@ pub mod blob {
     pub const NUMBERED: u8 = 0x0f;
     /// The bits of a NUMBERED blob's count that mean the same as in any other.
     pub const BESIDE_NUMBER: u32 = 0x00ff_ff00;
-    /// Longest key that lies in its blob: a block less every optional field.
+    /// Maximum inline key length: a block minus all optional fields.
     pub const KEY_INLINE_MAX: usize = 15_000;
-    /// Bytes that stand in the place of a longer one.
+    /// Size of the fields that replace a longer key.
     pub const OVERFLOW_FIELDS: usize = 16;
-    /// Longest key at all: it fits in a record of the log with the operation that names it.
+    /// Maximum key length. The key and its operation must fit in one log record.
     pub const KEY_MAX: usize = 4_000_000;
     /// Longest packed collection.
     pub const PACKED_MAX: usize = 1024;
@@ -581,7 +581,7 @@ pub mod blob {
     pub const CHUNKS_FIELDS: usize = 16;
     /// Bytes of the fields of a NESTED collection.
     pub const ROOTS_FIELDS: usize = 32;
-    /// Words of a NESTED stream that the engine gives a meaning.
+    /// Engine-defined words of a NESTED stream.
     pub const STREAM_WORDS: usize = 7;
     /// Bytes of the fields of a NESTED stream.
     pub const STREAM_FIELDS: usize = ROOTS_FIELDS + 8 + 8 * STREAM_WORDS;
@@ -589,7 +589,7 @@ pub mod blob {
     const _: () = assert!(super::HEADER + 16 + KEY_INLINE_MAX + PACKED_MAX <= super::BLOCK_MAX);
 }
 
-/// Chunk of a long value: a header and up to this many bytes; its count says how many are there.
+/// Maximum payload of a chunk of a large value. The header's count holds the actual length.
 pub const CHUNK_BYTES: usize = BLOCK_MAX - HEADER;
 const _: () = assert!(CHUNK_BYTES == cairn_protocol::checksum::CHUNK_BYTES);
 
@@ -606,11 +606,11 @@ pub mod btree {
 ///
 /// ```text
 ///  0  header; count = elements
-/// 16  start u16, end u16       where in the block the elements lie
+/// 16  start u16, end u16       byte range of the elements in the block
 /// 20  listpack u16             bytes that those not in blobs would take in a listpack
 /// 22  long u16                 elements in blobs
-/// 24  blobs u64                what those blobs count as, in bytes
-/// 32  elements, which can be read from either end, with room before and behind:
+/// 24  blobs u64                accounted size of those blobs, in bytes
+/// 32  elements, which can be read from either end, with free space on both sides:
 ///     {length u8 < 254, bytes, length u8}
 ///     {254, length u16, bytes, length u16, 254}
 ///     {255, blob u48, 255}     longer than INLINE_MAX
@@ -622,11 +622,11 @@ pub mod list {
     pub const BLOBS: usize = PLACE + 8;
     pub const BODY: usize = BLOBS + 8;
     pub const CAPACITY: usize = LEN - BODY;
-    /// In place of a length: it follows as u16.
+    /// Length escape: a u16 length follows.
     pub const MIDDLE: u8 = 254;
-    /// In place of a length: the element lies in a blob.
+    /// Length escape: the element is in a blob.
     pub const LONG: u8 = 255;
-    /// The longest element in a chunk: two halves of one always leave room for another.
+    /// Maximum inline element length, so that a split chunk always has space for another element.
     pub const INLINE_MAX: usize = 1000;
     const _: () = assert!(BODY == 32 && CAPACITY / 2 < 1 << 16);
     // A listpack takes up to four bytes an element more than its bytes.
@@ -647,7 +647,7 @@ pub mod dropped {
     pub const KEYS: u64 = 3;
     /// A tree of chunks.
     pub const CHUNKS: u64 = 4;
-    /// An expiry tree, or the deadlines of a hash's fields.
+    /// The expiry tree of a database or a hash.
     pub const EXPIRY: u64 = 5;
     /// The order of a sorted set; its members are a trie of blobs.
     pub const ORDER: u64 = 6;
@@ -655,9 +655,9 @@ pub mod dropped {
     pub const LIST: u64 = 7;
     /// A chunk of a list with elements in blobs.
     pub const LIST_CHUNK: u64 = 8;
-    /// A root that a rollback left.
+    /// A root abandoned by a rollback.
     pub const ROOT: u64 = 9;
-    /// The dropped trees of a root that a rollback left.
+    /// Pages of a dropped-tree list, with their trees.
     pub const PAGES: u64 = 10;
     /// A blob: freed with the leaf that leads to it.
     pub const BLOB: u64 = 11;
@@ -673,7 +673,7 @@ pub mod dropped {
     pub const STATE: u64 = 17;
     /// Its tree of due times.
     pub const DUE: u64 = 18;
-    /// Its tree of unsettled places.
+    /// Its tree of pending background work.
     pub const UNSETTLED: u64 = 19;
     /// Pages of a list, without the trees on them.
     pub const BARE_PAGES: u64 = 20;
@@ -681,10 +681,10 @@ pub mod dropped {
     pub const KIND_BITS: u32 = 16;
 }
 
-/// Snapshots, in blocks that no snapshot sees. The superblock leads to the catalogue.
+/// Snapshots, in blocks that no snapshot sees. The superblock points to the catalog.
 ///
 /// ```text
-/// catalogue   16 newest snapshot u64   24 newest garbage u64   32 kept bytes u64
+/// catalog     16 newest snapshot u64   24 newest garbage u64   32 kept bytes u64
 /// snapshot     8 name length           16 older snapshot u64   24 epoch u64    32 root u64
 ///             40 taken_ms u64          48 log index u64        56 live bytes u64
 ///             64 kept blocks u64       72 kept pages u64       80 name
@@ -692,9 +692,9 @@ pub mod dropped {
 /// garbage     16 older garbage u64     24 epoch u64            32 kept pages u64
 ///             40 alive up to u64       48 abandoned trees u64, pages of dropped trees
 /// ```
-/// A snapshot's aux is 1 when it was dropped and still has to be there for garbage to be sorted.
-/// A snapshot keeps the blocks that it sees and that died before the next one was taken, or until
-/// now if it is the newest.
+/// A snapshot's aux is 1 when it was dropped but is still needed for garbage collection. A snapshot
+/// retains the blocks that it sees and that died before the next one was taken, or until now if it
+/// is the newest.
 pub mod snapshot {
     #![allow(missing_docs)]
     pub const CATALOGUE_LEN: usize = 40;

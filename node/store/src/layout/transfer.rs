@@ -1,7 +1,7 @@
-//! The bytes of a pool on its way to another node, and of one that has not arrived whole.
+//! The snapshot transfer format, and the progress marker of a partly received pool.
 //!
-//! Blocks travel as they lie, for they lie at fixed offsets, never change once they are committed,
-//! and carry their checksum.
+//! Blocks are sent verbatim: they have fixed offsets, are immutable once checkpointed, and carry
+//! their own checksums.
 
 use super::pool::{CLASS_BYTES, SLAB, SLABS_PER_EXTENT, SUPERBLOCK, record};
 
@@ -10,12 +10,12 @@ pub const VERSION: u32 = 1;
 /// Slabs in a chunk: half an extent, so that a chunk is a megabyte at most.
 pub const SLABS_PER_CHUNK: u64 = SLABS_PER_EXTENT / 2;
 
-/// What a pool is, sent before its chunks.
+/// The pool's description, sent before its chunks.
 ///
 /// ```text
 ///  0  magic                8 B
 ///  8  version u32          12 slabs in a chunk u32
-/// 16  superblock           as on media; sequence and void ranges are 0, the ceiling is its epoch
+/// 16  superblock           as stored; sequence and aborted ranges are 0, the ceiling is its epoch
 /// ```
 pub mod head {
     #![allow(missing_docs)]
@@ -26,7 +26,7 @@ pub mod head {
     pub const LEN: usize = SUPERBLOCK + super::SUPERBLOCK;
 }
 
-/// A chunk: the blocks of some slabs in a row, those of slabs without any left out.
+/// A chunk: the blocks of consecutive slabs, omitting empty slabs.
 ///
 /// ```text
 ///  0  crc32 u32            of all that follows
@@ -56,20 +56,21 @@ pub mod chunk {
     pub const SLAB_BLOCKS: usize = 4;
     pub const SLAB_BITMAP: usize = 8;
 
-    /// No chunk is longer.
+    /// Maximum chunk size.
     pub const MAX: usize = BODY + super::SLABS_PER_CHUNK as usize * SLAB_MAX;
     const SLAB_MAX: usize = SLAB_BITMAP + super::record::BITMAP_BYTES + super::SLAB as usize;
     const _: () = assert!(super::CLASS_BYTES.len() < 256);
 }
 
-/// How much has arrived, in place of the first superblock: a file that holds this is no pool.
+/// Transfer progress, stored in place of the first superblock so that the file cannot be opened as
+/// a pool.
 ///
 /// ```text
 ///  0  magic                8 B
 ///  8  version u32          12 crc32 u32 of all, with these four as zeros
 /// 16  uuid                16 B of the pool that is sent
 /// 32  head's crc32 u64
-/// 40  next u64             chunks below it are on the medium
+/// 40  next u64             chunks below it are stored
 /// ```
 pub mod progress {
     #![allow(missing_docs)]

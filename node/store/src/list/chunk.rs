@@ -10,7 +10,7 @@ use std::ops::Range;
 /// Bytes that an element in a blob takes in its chunk.
 const LONG_BYTES: usize = 8;
 
-/// Bytes that an element takes whose length is written in two.
+/// Encoded size of an element with a two-byte length.
 fn middle_bytes(len: [u8; 2]) -> usize {
     usize::from(u16::from_le_bytes(len)) + 6
 }
@@ -24,7 +24,7 @@ pub(crate) enum Item<'a> {
     Long(Offset),
 }
 
-/// What elements come to.
+/// Totals for a run of elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Sum {
     /// Elements.
@@ -35,7 +35,7 @@ pub(crate) struct Sum {
     pub listpack: u64,
     /// Elements in blobs.
     pub long: u64,
-    /// What those blobs count as, in bytes.
+    /// Accounted size of those blobs, in bytes.
     pub blobs: u64,
 }
 
@@ -83,7 +83,7 @@ pub fn listpack_len(element: &[u8]) -> u64 {
     body + back
 }
 
-/// Writes an element as chunks hold it, the same from either end.
+/// Encodes an element so that it can be parsed from either end.
 pub(crate) fn encode(mem: &Mem, item: Item<'_>, out: &mut Vec<u8>) -> Result<Sum> {
     let before = out.len();
     out.reserve(LONG_BYTES + if let Item::Inline(bytes) = item { bytes.len() } else { 0 });
@@ -120,13 +120,13 @@ fn sum_of(mem: &Mem, item: Item<'_>, bytes: u64) -> Result<Sum> {
     Ok(sum)
 }
 
-/// A chunk's header, read.
+/// A chunk's decoded header.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chunk {
     at: Offset,
     /// Where its elements begin, in the block.
     start: u64,
-    /// What its elements come to.
+    /// Totals of its elements.
     pub sum: Sum,
 }
 
@@ -154,8 +154,8 @@ impl Chunk {
         Ok(Chunk { at, start, sum })
     }
 
-    /// Makes a chunk of these elements; at the far end of the block when more are to come before
-    /// them. Returns its pointer.
+    /// Creates a chunk of these elements and returns its pointer. With `grows_down` they go at the
+    /// block's end, leaving space to prepend.
     pub fn make(heap: &mut Heap, bytes: &[u8], sum: Sum, grows_down: bool) -> Result<u64> {
         let at = heap.make(kind::LIST_CHUNK, 0, 0, layout::LEN)?;
         let start = if grows_down { layout::LEN - bytes.len() } else { layout::BODY };
@@ -174,8 +174,8 @@ impl Chunk {
         Ok(self.at | count << OFFSET_BITS)
     }
 
-    /// Shows `visit` the number of each element in a blob, where in the elements that blob's offset
-    /// stands, and the offset.
+    /// Visits each blob-backed element with its index, the position of its pointer in the block,
+    /// and the blob's offset.
     pub fn each_long(
         &self,
         mem: &Mem,
@@ -195,13 +195,12 @@ impl Chunk {
         Ok(())
     }
 
-    /// Writes the offset of an element's blob at the place in an owned chunk that
-    /// [`Chunk::each_long`] has shown.
+    /// Updates a blob pointer in an owned chunk, at a position reported by [`Chunk::each_long`].
     pub fn point(heap: &mut Heap, chunk: Offset, place: u64, blob: Offset) -> Result<()> {
         heap.store(chunk + place, &blob.to_le_bytes()[..6])
     }
 
-    /// Writes an element in the place of one of the same length that begins at `from`; false if the chunk is not owned.
+    /// Overwrites the same-length element at `from`. Returns false if the chunk is not owned.
     pub fn write_over(&self, heap: &mut Heap, from: usize, element: &[u8]) -> Result<bool> {
         if !heap.stays(self.at)? {
             return Ok(false);
@@ -210,7 +209,7 @@ impl Chunk {
         heap.store(self.at + self.start + (from + rim) as u64, element).map(|()| true)
     }
 
-    /// The elements as they are written.
+    /// The encoded elements.
     pub fn bytes<'a>(&self, mem: &'a Mem) -> Result<&'a [u8]> {
         mem.bytes(self.at + self.start, self.sum.bytes as usize)
     }
@@ -220,7 +219,7 @@ impl Chunk {
         StoreError::corrupt("elements of a list that do not add up", self.at)
     }
 
-    /// Where the element begins that stands `count` behind the one at `from`. Only lengths are read on the way.
+    /// Returns the offset `count` elements after `from`, reading only lengths.
     #[inline]
     pub fn skip(&self, bytes: &[u8], mut from: usize, count: u64) -> Result<usize> {
         for _ in 0..count {
@@ -249,13 +248,14 @@ impl Chunk {
         Ok(bytes.len())
     }
 
-    /// Asks the processor for all of a chunk. Its elements are reached one by one, and each would wait for memory.
+    /// Prefetches a whole chunk. Its elements are parsed sequentially, so each would otherwise
+    /// stall.
     #[inline]
     pub fn prefetch(mem: &Mem, pointer: u64) {
         mem.prefetch_bytes(pointer & OFFSET_MASK, layout::LEN);
     }
 
-    /// The first element, for a search that only compares it. The far end of a long one is not looked at.
+    /// Returns the first element for comparison, without validating a long element's trailer.
     #[inline]
     pub fn first<'a>(&self, mem: &'a Mem) -> Result<Item<'a>> {
         match self.bytes(mem)? {
@@ -320,7 +320,7 @@ impl Chunk {
         }
     }
 
-    /// Where element `index` begins; the end when there are as many.
+    /// Returns the byte offset of element `index`, or the end if `index` equals the count.
     pub fn position(&self, mem: &Mem, index: u64) -> Result<usize> {
         let bytes = self.bytes(mem)?;
         match index <= self.sum.count / 2 {
@@ -329,7 +329,7 @@ impl Chunk {
         }
     }
 
-    /// What the elements in a range of bytes come to.
+    /// Totals of the elements in a byte range.
     pub fn sum_of(&self, mem: &Mem, range: Range<usize>) -> Result<Sum> {
         let (bytes, mut at, mut sum) = (self.bytes(mem)?, range.start, Sum::default());
         while at < range.end {
@@ -340,9 +340,9 @@ impl Chunk {
         Ok(sum)
     }
 
-    /// Whether `more` bytes may go in before element `slot`. What is put at an end that the block
-    /// has no more room behind moves all others, so it must pay: a queue that wanders through
-    /// its chunk moves it once in so many pushes.
+    /// Whether `more` bytes may be inserted before element `slot`. A push at an end with no free
+    /// space shifts all elements, which is allowed only if it gains enough space to amortize the
+    /// cost for a queue.
     pub fn has_room(&self, slot: u64, more: u64) -> bool {
         let used = self.sum.bytes + more;
         let before = self.start - layout::BODY as u64;
@@ -353,8 +353,8 @@ impl Chunk {
             && (slot != self.sum.count || after >= more || before >= pays.max(more))
     }
 
-    /// Puts `new` elements in the place of those in a range of bytes, in an owned chunk that has
-    /// room; returns its pointer. No element may be left over only if the caller frees the block.
+    /// Replaces a byte range with `new` elements, in an owned chunk with enough space. Returns its
+    /// pointer. If the chunk becomes empty, the caller must free it.
     pub fn splice(
         mut self,
         heap: &mut Heap,
@@ -367,7 +367,7 @@ impl Chunk {
         let bytes = head + new.len() as u64 + tail;
         let (start, end) = (self.start, self.start + self.sum.bytes);
         let room = layout::BODY as u64..layout::LEN as u64;
-        // The shorter side moves, if there is room on it, and else all of it.
+        // Shift the shorter side if it has space; otherwise shift both.
         let by_tail = start + bytes <= room.end;
         let by_head = end >= room.start + bytes;
         self.start = match (by_head, by_tail) {
@@ -380,7 +380,7 @@ impl Chunk {
         };
         let (to_head, from_tail) = (self.at + self.start, self.at + end - tail);
         let to_tail = self.at + self.start + bytes - tail;
-        // The first to move is the one whose new place is not taken by the other's old one.
+        // Order the moves so that neither overwrites the other's source.
         if to_tail > from_tail {
             heap.shift(from_tail, to_tail, tail as usize)?;
             heap.shift(self.at + start, to_head, head as usize)?;

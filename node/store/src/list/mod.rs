@@ -1,8 +1,7 @@
 //! Lists: a sequence of chunks below one root.
 //!
-//! A change reaches one chunk and its neighbours, whatever the list's length. Small neighbours are
-//! joined as they shrink, so that no list decays into crumbs; a trim cuts whole parts of the tree
-//! off, to be freed later.
+//! A change touches one chunk and its neighbors, regardless of the list's length. Small neighbors
+//! are merged to limit fragmentation. A trim detaches whole subtrees, which are freed later.
 
 mod chunk;
 mod seek;
@@ -27,22 +26,22 @@ use std::ops::Range;
 /// Pointers to chunks, in order.
 pub(crate) type Sequence = Btree<0, 1>;
 
-/// What an element counts for its share of the tree, in bytes.
+/// Per-element tree overhead, in bytes.
 const ELEMENT_BYTES: u64 = 8;
 
-/// A list, being changed. What it no longer needs is left in `gone`.
+/// A list being modified. Detached blocks are collected in `gone`.
 pub(crate) struct List<'h> {
     heap: &'h mut Heap,
     root: Cell,
-    /// What the elements count as.
+    /// Accounted size of the elements.
     pub bytes: u64,
     pub gone: Gone,
 }
 
-/// What fell off a list.
+/// Blocks detached from a list.
 #[derive(Debug, Default)]
 pub(crate) struct Gone {
-    /// Parts of the tree, with all below them.
+    /// Subtrees.
     pub nodes: Vec<u64>,
     /// Chunks, with the blobs of their elements.
     pub chunks: Vec<u64>,
@@ -50,12 +49,12 @@ pub(crate) struct Gone {
     pub blobs: Vec<Offset>,
 }
 
-/// What elements count as, in bytes: decided by content alone.
+/// Accounted size of these elements, in bytes. Depends only on content.
 pub(crate) fn content_bytes(sum: Sum) -> u64 {
     sum.bytes + sum.blobs + sum.count * ELEMENT_BYTES
 }
 
-/// What one element counts as, in bytes, at the most.
+/// Upper bound on one element's accounted size, in bytes.
 pub(crate) fn element_bytes(len: u64) -> u64 {
     match len <= layout::INLINE_MAX as u64 {
         true => len + 6 + ELEMENT_BYTES,
@@ -68,7 +67,7 @@ pub(crate) fn len(mem: &Mem, root: Offset) -> Result<u64> {
     Sequence::len(mem, root)
 }
 
-/// What the elements of a range of whole chunks come to.
+/// Totals for a range of whole chunks.
 fn sum_between(mem: &Mem, root: Offset, range: Range<u64>) -> Result<Sum> {
     let mut sum = Sum::default();
     Sequence::walk(mem, root, range.start, false, &mut |_, &[pointer], rank| {
@@ -121,13 +120,13 @@ pub(crate) fn each_blob(
     Ok(())
 }
 
-/// The chunk that element `index` lies in, and the element's place in it; None behind the end.
+/// Returns the chunk that contains element `index` and the index within it, or `None` past the end.
 fn chunk_of(mem: &Mem, root: Offset, index: u64) -> Result<Option<(Chunk, u64)>> {
     let found = Sequence::select(mem, root, index)?;
     found.map(|(_, [pointer], within)| Ok((Chunk::read(mem, pointer)?, within))).transpose()
 }
 
-/// The element at place `index`, if there is one.
+/// Returns the element at `index`, if any.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`].
@@ -145,8 +144,8 @@ pub(crate) fn value<'a>(mem: &'a Mem, item: Item<'a>) -> Result<Value<'a>> {
     }
 }
 
-/// Shows `visit` the elements from `from` on, or with `reverse` from there backwards (beginning
-/// with the last when `from` lies behind it), until it says `false`.
+/// Visits elements from `from` until `visit` returns `false`. With `reverse`, goes backwards,
+/// starting at the last element if `from` is past the end.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`]; any error from `visit`.
@@ -176,7 +175,7 @@ pub(crate) fn walk<'a>(
     })
 }
 
-/// The same forwards, one chunk behind the one that is fetched.
+/// Like a forward [`walk`], but prefetches one chunk ahead.
 ///
 /// # Errors
 /// As [`walk`].
@@ -201,7 +200,7 @@ pub(crate) fn walk_far<'a>(
         .map(drop)
 }
 
-/// Shows `visit` a chunk's elements but the first `skipped`; false when it said so.
+/// Visits a chunk's elements after the first `skipped`. Returns false if `visit` did.
 #[inline]
 fn walk_chunk<'a>(
     mem: &'a Mem,
@@ -222,20 +221,19 @@ fn walk_chunk<'a>(
     Ok(true)
 }
 
-/// What became of elements that were to go into a chunk.
+/// Outcome of inserting into a chunk.
 #[derive(PartialEq, Eq)]
 enum Put {
-    /// They are there.
+    /// The elements were inserted.
     Done,
-    /// There is no room, and their place is the chunk's beginning, its end, or in between.
+    /// The chunk is full. This variant and the next two give the insert position.
     Beginning,
     End,
     Within,
 }
 
 impl<'h> List<'h> {
-    /// Changes the list whose root is in a cell of an owned block, and whose elements count as
-    /// `bytes`.
+    /// Opens the list whose root is in a cell of an owned block. `bytes` is its accounted size.
     pub fn new(heap: &'h mut Heap, root: Cell, bytes: u64) -> List<'h> {
         List { heap, root, bytes, gone: Gone::default() }
     }
@@ -244,14 +242,14 @@ impl<'h> List<'h> {
         len(&self.heap.mem, self.heap.get(self.root)?)
     }
 
-    /// The chunk that an element lies in, and the element's place in it.
+    /// Returns the chunk that contains element `index`, and the index within it.
     fn chunk_at(&self, index: u64) -> Result<(Chunk, u64)> {
         let root = self.heap.get(self.root)?;
         let found = chunk_of(&self.heap.mem, root, index)?;
         found.ok_or_else(|| StoreError::corrupt("a list that ends before its length", root))
     }
 
-    /// Puts elements in the place of `range` of the chunk that element `index` lies in.
+    /// Replaces the byte `range` in the chunk that contains element `index`.
     fn splice(
         &mut self,
         index: u64,
@@ -307,8 +305,7 @@ impl<'h> List<'h> {
         }
     }
 
-    /// Puts elements into the chunk of element `anchor`, before it or (`after` = 1) behind it, if
-    /// they fit.
+    /// Inserts elements into `anchor`'s chunk, before it or (`after` = 1) after it, if they fit.
     fn put_beside(&mut self, anchor: u64, after: u64, new: &[u8], sum: Sum) -> Result<Put> {
         Sequence::update(self.heap, self.root, anchor, |heap, cell, within| {
             let chunk = Chunk::read(&heap.mem, heap.get(cell)?)?;
@@ -341,7 +338,7 @@ impl<'h> List<'h> {
         Sequence::insert_before(self.heap, self.root, index, &[], &[pointer])
     }
 
-    /// Puts an element in the place of element `index`.
+    /// Replaces the element at `index`.
     pub fn set(&mut self, index: u64, item: Item<'_>) -> Result<()> {
         let (chunk, within) = self.chunk_at(index)?;
         let mem = &self.heap.mem;
@@ -391,7 +388,7 @@ impl<'h> List<'h> {
         Ok(())
     }
 
-    /// Removes single elements, named by their places in ascending order.
+    /// Removes the elements at `indices`, which must be ascending.
     pub fn remove_each(&mut self, mut indices: &[u64]) -> Result<()> {
         while let Some(&last) = indices.last() {
             let (chunk, within) = self.chunk_at(last)?;
@@ -407,7 +404,7 @@ impl<'h> List<'h> {
         Ok(())
     }
 
-    /// Removes some elements of a chunk, but not all. `first` is the place of its first.
+    /// Removes some but not all elements of a chunk, whose first element has index `first`.
     fn thin(&mut self, chunk: &Chunk, first: u64, indices: &[u64]) -> Result<()> {
         let mem = &self.heap.mem;
         let bytes = chunk.bytes(mem)?;
@@ -435,7 +432,7 @@ impl<'h> List<'h> {
         self.take_of(&chunk, within, from, count)
     }
 
-    /// The same, where the chunk is known, and the place `within` it of element `from`.
+    /// Like `take`, given the chunk and the index of `from` within it.
     fn take_of(&mut self, chunk: &Chunk, within: u64, from: u64, count: u64) -> Result<()> {
         if count == chunk.sum.count {
             self.bytes -= content_bytes(chunk.sum);
@@ -460,7 +457,7 @@ impl<'h> List<'h> {
         self.join(from - within, chunk.sum.bytes, chunk.sum.bytes - old.bytes)
     }
 
-    /// Cuts off what lies on one side of `index`, where a chunk begins or the list ends.
+    /// Detaches everything on one side of `index`, which must be a chunk boundary.
     fn cut(&mut self, index: u64, side: Side) -> Result<()> {
         let len = self.len()?;
         let (off, left) = match side {
@@ -470,7 +467,7 @@ impl<'h> List<'h> {
         if off.is_empty() {
             return Ok(());
         }
-        // Only the shorter part is read to know what the rest counts as.
+        // Read only the shorter part to compute the remaining size.
         let root = self.heap.get(self.root)?;
         let few = off.end - off.start <= left.end - left.start;
         let read = if few { off } else { left };
@@ -482,8 +479,8 @@ impl<'h> List<'h> {
         Ok(())
     }
 
-    /// Joins the chunk that begins with element `first`, had `before` bytes and has `after`, with a
-    /// neighbour, when it has just become small and both fit in three quarters of one.
+    /// Merges the chunk that starts at `first` with a neighbor, if shrinking from `before` to
+    /// `after` bytes made it small and both fit in three quarters of a chunk.
     fn join(&mut self, first: u64, before: u64, after: u64) -> Result<()> {
         const SMALL: u64 = layout::CAPACITY as u64 / 4;
         const FITS: u64 = layout::CAPACITY as u64 * 3 / 4;

@@ -1,4 +1,4 @@
-//! Finding an element in a list whose elements stand in some order.
+//! Searches a sorted list.
 
 use super::{Chunk, Item, Sequence, chunk_of, len, listpack_len, value, walk, walk_far};
 use crate::blob::{Record, Value};
@@ -7,30 +7,30 @@ use crate::heap::{Heap, Offset};
 use crate::persist::Mem;
 use std::cmp::Ordering;
 
-/// Elements at the front of a chunk that are looked at one by one, before the rest is halved.
+/// Elements scanned linearly at the front of a chunk before the binary search.
 const FRONT: u64 = 2;
 
-/// Where what is sought stands in a list, or would stand.
+/// The result of a search in a sorted list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sought {
-    /// The place: that of the first element that does not stand before it.
+    /// Index of the first element that is not less than the target.
     pub place: u64,
-    /// Whether that element is it.
+    /// Whether that element equals the target.
     pub is_there: bool,
 }
 
-/// The same, with the way to it. It holds until the list changes.
+/// A search result with its chunk position. Valid until the list changes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spot {
     pub sought: Sought,
-    /// The chunk that was looked at last, and the place's offset in its bytes. That may be their end.
+    /// The last chunk examined and the byte offset in it, which may be its end.
     within: Option<(Chunk, usize)>,
 }
 
 impl Spot {
     const FIRST: Spot = Spot { sought: Sought { place: 0, is_there: false }, within: None };
 
-    /// The element that was sought, if it is there.
+    /// Returns the matching element, if any.
     pub fn found<'a>(&self, mem: &'a Mem) -> Result<Option<Value<'a>>> {
         let Some((chunk, from)) = self.within.filter(|_| self.sought.is_there) else {
             return Ok(None);
@@ -38,7 +38,7 @@ impl Spot {
         value(mem, chunk.after(chunk.bytes(mem)?, from)?.0).map(Some)
     }
 
-    /// Shows `visit` the elements from here on, until it says `false`.
+    /// Visits elements from here on until `visit` returns `false`.
     pub fn walk<'a>(
         &self,
         mem: &'a Mem,
@@ -59,7 +59,7 @@ impl Spot {
         walk_far(mem, root, place, visit)
     }
 
-    /// The same for the elements before it, backwards.
+    /// Visits the elements before this position, backwards.
     pub fn walk_back<'a>(
         &self,
         mem: &'a Mem,
@@ -91,8 +91,8 @@ fn first_of<'a>(mem: &'a Mem, chunk: &Chunk) -> Result<&'a [u8]> {
     head(mem, chunk.first(mem)?)
 }
 
-/// Where an element stands. `judge` says how one of the list's stands to it. Nearly all entries of
-/// a stream are sought at its end, so the last chunk is looked at first.
+/// Searches a list; `judge` compares an element with the target. Tries the last chunk first,
+/// because most stream lookups are near the end.
 ///
 /// # Errors
 /// [`crate::StoreError::Corrupt`]; any error from `judge`.
@@ -109,8 +109,8 @@ pub(crate) fn seek<'a>(
     }
 }
 
-/// The same for what may stand anywhere. The groups and consumers of a stream stand at the front, and many lists have
-/// one chunk, so the first chunk is looked at first.
+/// Like [`seek`], but tries the first chunk first: a stream's groups and consumers sort at the
+/// front, and many lists have one chunk.
 ///
 /// # Errors
 /// As [`seek`].
@@ -144,8 +144,8 @@ fn seek_by_halves<'a>(
     }
 }
 
-/// Seeks within a chunk, whose first element stands at `place`. Its elements are reached only by walking, so its ends
-/// come first: new names mostly go behind the last element, and old ones are taken from the front.
+/// Searches a chunk whose first element has index `place`. Access is sequential, so the ends are
+/// tried first: new names are mostly appended, and old ones removed from the front.
 fn seek_in<'a>(
     mem: &'a Mem,
     chunk: Chunk,
@@ -176,8 +176,8 @@ fn seek_in<'a>(
     spot(low, false, low_from)
 }
 
-/// Writes an element over the one that was just found, where nothing but its own bytes changes by that: the chunk is
-/// this epoch's, and both elements count the same. False where it takes more.
+/// Overwrites the element just found, if its chunk is owned and the sizes are equal. Otherwise
+/// returns false.
 ///
 /// # Errors
 /// [`crate::StoreError::Corrupt`].

@@ -1,4 +1,4 @@
-//! Lists against vectors, with epochs that change in between.
+//! Compares lists with vectors, across epoch changes.
 
 use super::*;
 use crate::blob::{self, Body, Encoding, Meta, Type};
@@ -147,7 +147,7 @@ fn random_lists_agree_with_a_vector() {
     }
 }
 
-/// However a list came to its length, its chunks are not many more than its bytes need.
+/// After any sequence of changes, the chunk count stays close to what the bytes need.
 #[test]
 #[ignore = "slow"]
 fn lists_do_not_decay_into_crumbs() {

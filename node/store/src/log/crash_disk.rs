@@ -1,14 +1,13 @@
-//! A disk that remembers what is not synced, and shows what a crash may leave of it: for tests and
+//! A simulated disk that tracks unsynced writes and generates crash images, for tests and
 //! simulations.
 //!
-//! Every unsynced unit may hold any of the versions written since the last sync, whatever became of
-//! its neighbours; a file made but not synced may be empty; of names made and not synced any first
-//! few may be there. A unit is never torn: it is a sector of a disk, or a word of mapped memory.
+//! After a crash, each unsynced unit independently holds any version written since its last sync.
+//! An unsynced new file may be empty, and any prefix of the unsynced directory changes may survive.
+//! A unit, a disk sector or a word of mapped memory, is never torn.
 //!
-//! It is as unkind as file systems are. A descriptor that writes through syncs what it writes, and
-//! nothing that others wrote; a fence covers the stores of whoever asks for it. After a sync that
-//! failed, what it was to cover is read back as before, and no later sync covers it: only what is
-//! written again can become durable.
+//! The model is as harsh as real file systems. A write-through descriptor syncs only its own
+//! writes, and a fence covers only its caller's stores. After a failed sync the data still reads
+//! back, but no later sync covers it unless it is rewritten.
 
 use super::LogKind;
 use super::medium::{LogFile, LogMedium, replace_front_by_words};
@@ -21,17 +20,17 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// What a medium writes whole or not at all, in bytes.
+/// The unit of atomic writes, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Of a disk.
+    /// A disk sector.
     Sector = 512,
-    /// Of mapped memory.
+    /// A word of mapped memory.
     Word = 8,
 }
 
 impl Unit {
-    /// Of the media that logs of this kind lie on.
+    /// Returns the unit for a kind of log.
     pub fn of(kind: LogKind) -> Self {
         match kind {
             LogKind::Dax | LogKind::Memory => Self::Word,
@@ -40,7 +39,7 @@ impl Unit {
     }
 }
 
-/// Numbers from a seed (SplitMix64), for this disk and for the tests of store and engine.
+/// A seeded generator (SplitMix64), for this disk and for store and engine tests.
 #[derive(Debug, Clone)]
 pub struct Rng(pub u64);
 
@@ -65,16 +64,16 @@ impl Rng {
         self.below(n) == 0
     }
 
-    /// One of several, of which there is one at least.
+    /// Picks an element of a non-empty slice.
     pub fn pick<'a, T: ?Sized>(&mut self, from: &[&'a T]) -> &'a T {
         from[self.below(from.len() as u64) as usize]
     }
 }
 
-/// Kinds of syncs, by what they are there for.
+/// Kinds of syncs, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sync {
-    /// Of a file not yet under its name.
+    /// Of a new file, before it is renamed.
     NewFile,
     /// Of the directory.
     Dir,
@@ -84,24 +83,24 @@ pub enum Sync {
     Batch,
 }
 
-/// A unit that is not durable as it is read.
+/// A unit whose readable contents are not durable.
 #[derive(Clone, Default)]
 struct Unsynced {
-    /// What it held since it last was.
+    /// Versions written since it was last durable.
     versions: Vec<Vec<u8>>,
-    /// The next sync covers it: none has failed to since it was written.
+    /// The next sync covers it: no sync has failed since it was written.
     is_dirty: bool,
 }
 
 #[derive(Clone, Default)]
 struct Inode {
-    /// What is there for who reads now.
+    /// The currently readable contents.
     bytes: Vec<u8>,
-    /// What is there after any crash.
+    /// The durable contents.
     durable: Vec<u8>,
-    /// By their numbers.
+    /// Unsynced units, by number.
     pending: BTreeMap<usize, Unsynced>,
-    /// The first sector was written since a sync was last asked for, heeded or not.
+    /// The first sector was written since the last sync request, even an ignored one.
     opened: bool,
 }
 
@@ -139,16 +138,16 @@ fn apply(names: &mut BTreeMap<String, usize>, change: &Change) {
     }
 }
 
-/// How far the log's user has come, by his own count.
+/// Progress counters maintained by the log's caller.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Progress {
     /// Entries handed to the log.
     pub submitted: usize,
-    /// Entries that it said are durable.
+    /// Entries acknowledged as durable.
     pub acknowledged: usize,
 }
 
-/// What was on the disk at some point, and how far its user had come.
+/// A snapshot of the disk and of its caller's progress.
 #[derive(Clone)]
 pub struct Stash {
     inner: Inner,
@@ -162,7 +161,7 @@ struct Shared {
     inner: Mutex<Inner>,
     /// Persist points passed.
     points: AtomicUsize,
-    /// Where to keep a copy.
+    /// The persist point at which to take a snapshot.
     stash_at: AtomicUsize,
     stash: Mutex<Option<Stash>>,
     progress: Mutex<Progress>,
@@ -170,28 +169,28 @@ struct Shared {
     unit: Unit,
     /// Syncs until one fails.
     fail_in: AtomicUsize,
-    /// Lines of code that asked for a sync, where anyone wants to know.
+    /// Call sites that requested a sync, if tracking is on.
     callers: Mutex<Option<Callers>>,
     journal: Mutex<Option<Journal>>,
-    /// Told of each persist point.
+    /// Called at each persist point.
     watcher: OnceLock<Box<dyn Fn() + Send + std::marker::Sync>>,
 }
 
-/// Who asks for syncs.
+/// Call sites of syncs.
 #[derive(Clone, Default)]
 struct Callers {
     met: BTreeSet<String>,
-    /// Whose syncs do nothing.
+    /// The call site whose syncs are skipped.
     ignored: Option<String>,
 }
 
-/// What was on the disk after each change, with a mark in the record of a pool beside it.
+/// A disk snapshot after each change, each marked in a pool's trace.
 struct Journal {
     media: Arc<CrashMedia>,
     stashes: Vec<Stash>,
 }
 
-/// The line of the log, outside of its tests, that asks.
+/// Returns the calling line in the log's non-test code.
 fn caller() -> String {
     let trace = Backtrace::force_capture().to_string();
     let places = trace.lines().filter_map(|line| line.trim().strip_prefix("at "));
@@ -210,8 +209,8 @@ fn caller() -> String {
 pub struct CrashDisk(Arc<Shared>);
 
 impl CrashDisk {
-    /// An empty one that tears between `unit`s, and on which syncs that are `ignored` do nothing:
-    /// the bug that the tests must catch.
+    /// Creates an empty disk that tears between `unit`s. Syncs of the `ignored` kind are skipped,
+    /// to inject a bug that tests must catch.
     pub fn new(ignored: Option<Sync>, unit: Unit) -> Self {
         Self::of(Inner::default(), ignored, unit)
     }
@@ -235,28 +234,27 @@ impl CrashDisk {
     /// Calls `watcher`, which may look at the disk, at every persist point from now on. To be set
     /// once.
     pub fn on_point(&self, watcher: impl Fn() + Send + std::marker::Sync + 'static) {
-        // A second one would be a mistake of the test's; the first one stays.
+        // A second watcher is a bug in the test; keep the first.
         let _ = self.0.watcher.set(Box::new(watcher));
     }
 
-    /// Asks who syncs from now on, and lets `ignored`'s syncs do nothing.
+    /// Starts tracking sync call sites, and skips the syncs from `ignored`.
     pub fn ask_callers(&self, ignored: Option<String>) {
         *self.0.callers.lock() = Some(Callers { met: BTreeSet::new(), ignored });
     }
 
-    /// Who has synced.
+    /// Returns the call sites that have synced.
     pub fn callers(&self) -> BTreeSet<String> {
         self.0.callers.lock().clone().unwrap_or_default().met
     }
 
-    /// Keeps what is there after every change from now on, and marks its number in the record of
-    /// `media`.
+    /// Starts taking a snapshot after every change, and marks its number in the trace of `media`.
     pub fn keep_journal(&self, media: Arc<CrashMedia>) {
         *self.0.journal.lock() = Some(Journal { media, stashes: Vec::new() });
         self.enter();
     }
 
-    /// Ends that, and gives what was kept.
+    /// Stops journaling and returns the snapshots.
     pub fn take_journal(&self) -> Vec<Stash> {
         self.0.journal.lock().take().map(|journal| journal.stashes).unwrap_or_default()
     }
@@ -268,7 +266,7 @@ impl CrashDisk {
         }
     }
 
-    /// Whether the sync that is asked for does nothing.
+    /// Whether this sync is to be skipped.
     fn ignores(&self, kind: Sync) -> bool {
         let of_caller = self.0.callers.lock().as_mut().is_some_and(|callers| {
             let who = caller();
@@ -279,7 +277,7 @@ impl CrashDisk {
         of_caller || self.0.ignored == Some(kind)
     }
 
-    /// As a log of this kind takes it.
+    /// Returns this disk as a medium for a log of this kind.
     pub fn medium(&self, kind: LogKind) -> Arc<dyn LogMedium> {
         Arc::new(DiskMedium { disk: self.clone(), kind })
     }
@@ -358,7 +356,7 @@ impl CrashDisk {
 }
 
 impl Stash {
-    /// A disk that this one may be after a crash.
+    /// Generates a possible post-crash disk.
     pub fn image(&self, rng: &mut Rng, ignored: Option<Sync>) -> CrashDisk {
         let mut names = self.inner.durable_names.clone();
         let survive = rng.below(self.inner.changes.len() as u64 + 1) as usize;
@@ -377,7 +375,7 @@ impl Stash {
         CrashDisk::of(inner, ignored, self.unit)
     }
 
-    /// What is there of it after any crash, and nothing else.
+    /// Returns a disk with only the durable contents.
     #[must_use]
     pub fn durable(&self) -> CrashDisk {
         let whole = |inode: &Inode| {
@@ -391,7 +389,7 @@ impl Stash {
         CrashDisk::of(Inner { inodes, names, durable_names, changes: Vec::new() }, None, self.unit)
     }
 
-    /// A copy of what is there to be read, as `cp` makes it: none of it is durable.
+    /// Returns a copy of the readable contents, as `cp` makes it: nothing is durable.
     #[must_use]
     pub fn copied(&self) -> CrashDisk {
         let Inner { inodes, names, .. } = &self.inner;
@@ -406,7 +404,7 @@ impl Stash {
         CrashDisk::of(Inner { inodes, names, durable_names, changes }, self.ignored, self.unit)
     }
 
-    /// This disk as who was killed leaves it: all is there to be read, synced or not.
+    /// Returns the disk as a killed process leaves it: everything is readable, synced or not.
     #[must_use]
     pub fn whole(&self) -> CrashDisk {
         CrashDisk::of(self.inner.clone(), self.ignored, self.unit)
@@ -453,7 +451,8 @@ impl Inode {
         at..(at + unit as usize).min(self.bytes.len())
     }
 
-    /// Makes durable those of `units` that a sync covers, or has none cover them any more.
+    /// Makes the dirty `units` durable or, if the sync fails, marks them clean without persisting
+    /// them.
     fn sync(&mut self, units: Range<usize>, unit: Unit, fails: bool) {
         if !fails {
             self.durable.resize(self.bytes.len(), 0);
@@ -470,7 +469,7 @@ impl Inode {
         }
     }
 
-    /// What a sync of it would be for.
+    /// Classifies a sync of this file.
     fn sync_kind(&mut self, name: &str) -> Sync {
         match std::mem::take(&mut self.opened) {
             _ if name.ends_with(".tmp") => Sync::NewFile,

@@ -1,19 +1,19 @@
-//! What can go wrong with a log, in words that say where and what to do.
+//! Log errors. Their messages give the location and the remedy.
 
 use cairn_protocol::ids::{LogIndex, ShardId};
 use std::fmt;
 use std::io;
 
-/// An error of the log.
+/// A log error.
 ///
-/// It can be cloned, since one failed write answers everyone who waited for it.
+/// Cloneable, because one failed write is reported to all its waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The operating system refused. The first one met while writing is final: what is durable is
-    /// unknown, so every later call returns it again.
+    /// A system call failed. The first write error poisons the log: the durable state is unknown,
+    /// so every later call returns it.
     Io {
-        /// What was being done.
+        /// The failed operation.
         doing: &'static str,
         /// The file, with its directory.
         file: String,
@@ -21,10 +21,10 @@ pub enum LogError {
         offset: u64,
         /// Its kind.
         kind: io::ErrorKind,
-        /// The system's words.
+        /// The OS error message.
         message: String,
     },
-    /// Bytes on media are not what was written there.
+    /// Stored data is corrupt.
     Damaged {
         /// The file, with its directory.
         file: String,
@@ -39,7 +39,7 @@ pub enum LogError {
         file: String,
         /// The format found: a version, or feature bits.
         found: String,
-        /// What this build reads.
+        /// The format that this build supports.
         known: String,
     },
     /// The log is another node's.
@@ -51,9 +51,9 @@ pub enum LogError {
     OutOfOrder {
         /// The shard.
         shard: ShardId,
-        /// Where the entry was to be.
+        /// The rejected index.
         index: LogIndex,
-        /// What it should have been.
+        /// Why it was rejected.
         expected: String,
     },
     /// A payload, a vote or the set of shards is larger than a segment can take.
@@ -65,18 +65,18 @@ pub enum LogError {
         /// How large it may be, in bytes.
         max_bytes: u64,
     },
-    /// Entries that are wanted were purged, or never were there.
+    /// Requested entries were purged or never existed.
     NotHeld {
         /// The shard.
         shard: ShardId,
-        /// The first entry wanted that is not there.
+        /// The first missing entry.
         index: LogIndex,
     },
     /// [`append_now`](super::Log::append_now) on a log that is not immediate.
     NotImmediate,
     /// The log was closed.
     Closed,
-    /// The options make no sense.
+    /// The options are invalid.
     Options(String),
     /// A reader of entries stopped the replay.
     Stopped(String),
@@ -89,7 +89,7 @@ impl LogError {
         Self::Io { doing, file: file.into(), offset: at, kind: e.kind(), message }
     }
 
-    /// Damage at `offset` of `file`.
+    /// Corruption at `offset` of `file`.
     pub(crate) fn damaged(file: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
         Self::Damaged { file: file.into(), offset, what: what.into() }
     }

@@ -1,8 +1,8 @@
-//! Logs that their callers write by themselves: in memory, on DAX, and into the page cache.
+//! Inline writes by the calling thread: for logs in memory, on DAX and in the page cache.
 //!
-//! A caller queues its records, and then writes chunks until its own is written, unless another caller does. The lock
-//! is released for each system call and each long copy. A short copy into a mapping is made under it, since that takes
-//! less time than a thread needs to wake.
+//! A caller queues its records, then writes chunks until its own is written, unless another caller
+//! does so first. The lock is released for system calls and large copies. Small copies into a
+//! mapping keep it, since they are faster than waking a thread.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ impl Inner {
         self.drain(&mut state)
     }
 
-    /// Whether a payload is worth a write of its own: from 32 KiB on in segments of the usual length. On a file each
-    /// of its parts would be a system call.
+    /// Whether a payload is large enough for its own direct write: 32 KiB with default segments.
+    /// Not on files, where each part would be a system call.
     fn goes_ahead(&self, entry: &Entry<'_>) -> bool {
         self.kind != LogKind::FileEverySec
             && entry.payload_len() as u64 >= (self.spares.segment_bytes / 512).max(128)
@@ -51,7 +51,7 @@ impl Inner {
         self.write_upto(state, end)
     }
 
-    /// Returns once everything is written that is queued now.
+    /// Blocks until everything currently queued is written.
     pub(super) fn drain(&self, state: &mut Locked<'_>) -> Result<()> {
         self.write_upto(state, state.head())?;
         self.sync_early(state);
@@ -60,7 +60,7 @@ impl Inner {
 
     fn write_upto(&self, state: &mut Locked<'_>, upto: Position) -> Result<()> {
         if self.kind == LogKind::Dax {
-            // An append of nothing asks for this alone.
+            // An empty append requests only this.
             self.take_over_under(state)?;
         }
         while state.poison.is_none() && state.written < upto {
@@ -92,7 +92,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Ends the log over an error, and wakes the callers that wait.
+    /// Poisons the log and wakes all waiters.
     pub(super) fn end(&self, state: &mut State, error: LogError) -> LogError {
         state.fail(&error);
         self.progress.notify_all();

@@ -1,7 +1,7 @@
-//! What is known in memory of each shard's log, and where its entries lie.
+//! Each shard's in-memory log state and entry locations.
 //!
-//! Imports nothing of files; recovery and appending both move it through the same few steps, so
-//! that what a replay arrives at is what the running log had.
+//! Does no I/O. Recovery and appends use the same transitions, so a replay reproduces the running
+//! log's state.
 
 use super::record::LogId;
 use crate::layout::log::{self as layout, mark};
@@ -10,7 +10,7 @@ use cairn_protocol::ids::{LogIndex, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Where an entry lies: a segment's place in the chain, an offset in it, its payload's length.
+/// An entry's location: segment sequence number, offset and payload length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Loc {
     pub seq: u32,
@@ -30,8 +30,8 @@ pub(crate) struct ShardLog {
 }
 
 impl ShardLog {
-    /// Why `id` cannot be the next entry, or `None` when it can. A shard that never held anything
-    /// begins wherever its first entry says.
+    /// Returns why `id` cannot be the next entry, or `None` if it can. A new shard may start at any
+    /// index.
     pub(crate) fn refuses(&self, id: LogId) -> Option<String> {
         follows(self.last, id)
     }
@@ -45,19 +45,19 @@ impl ShardLog {
         self.last = Some(id);
     }
 
-    /// Where entry `index` lies.
+    /// Returns the location of entry `index`.
     pub(crate) fn loc(&self, index: u64) -> Option<Loc> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.locs.get(at).copied()
     }
 
-    /// As [`loc`](Self::loc), to change it.
+    /// Mutable version of [`loc`](Self::loc).
     pub(crate) fn loc_mut(&mut self, index: u64) -> Option<&mut Loc> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.locs.get_mut(at)
     }
 
-    /// Why the log cannot be cut back to `keep`, or `None` when it can.
+    /// Returns why the log cannot be truncated to `keep`, or `None` if it can.
     pub(crate) fn refuses_truncate(&self, keep: Option<LogId>) -> Option<String> {
         match (keep, self.purged) {
             (Some(keep), Some(purged)) if keep.index < purged.index => {
@@ -68,7 +68,7 @@ impl ShardLog {
         }
     }
 
-    /// Whether cutting back to `keep` would drop anything.
+    /// Whether truncating to `keep` would drop anything.
     pub(crate) fn has_after(&self, keep: Option<LogId>) -> bool {
         match (keep, self.last) {
             (Some(keep), Some(last)) => last.index > keep.index,
@@ -77,7 +77,7 @@ impl ShardLog {
         }
     }
 
-    /// Drops the entries after `keep`, telling `dropped` where each run of them lay.
+    /// Drops the entries after `keep`, passing each location to `dropped`.
     pub(crate) fn truncate(&mut self, keep: Option<LogId>, dropped: impl FnMut(Loc)) {
         let kept = match keep {
             Some(keep) => (keep.index.0 + 1).saturating_sub(self.first),
@@ -93,8 +93,8 @@ impl ShardLog {
         self.purged.is_none_or(|purged| upto.index > purged.index)
     }
 
-    /// Drops the entries up to `upto`, which may lie beyond the last one: then the log is empty
-    /// and goes on after it, as after the installation of a snapshot.
+    /// Drops the entries up to `upto`. If that is past the last entry, the log becomes empty and
+    /// continues after it, as after installing a snapshot.
     pub(crate) fn purge(&mut self, upto: LogId, dropped: impl FnMut(Loc)) {
         let gone = (upto.index.0.saturating_add(1)).saturating_sub(self.first);
         let gone = usize::try_from(gone).unwrap_or(usize::MAX).min(self.locs.len());
@@ -139,9 +139,9 @@ impl ShardLog {
         b
     }
 
-    /// Reads a mark: the shard with no entry located, and the indices of those it says were held.
-    /// That may be any number, whatever the log's length. `None` when it makes no sense, which its
-    /// checksum should have told.
+    /// Decodes a mark into a shard state without locations, and the index range that it claims. The
+    /// range may be arbitrarily large, regardless of the log's length. Returns `None` if the mark
+    /// is invalid despite its checksum.
     pub(crate) fn from_mark(b: &[u8]) -> Option<(Self, Range<u64>)> {
         if b.len() < layout::MARK_BYTES {
             return None;

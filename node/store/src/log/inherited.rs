@@ -1,12 +1,10 @@
-//! What earlier runs left of the log, until it is durable.
+//! Makes the log data from earlier runs durable.
 //!
-//! An open reads what is there, and that need not be on the medium: a process that was killed may not
-//! have come to its sync, or its sync may have failed, after which the kernel keeps the pages, reads
-//! them back, and writes them no more. Whoever builds on them would say of them, in each record and
-//! each segment's header that follows, that they are durable. So before the first thing that is to be
-//! durable every file is synced, spares and names among them, and the part that no record speaks for
-//! is written again as it is. Bytes are replaced by the same ones, so a crash in the midst of it changes
-//! nothing.
+//! Data that recovery reads need not be durable: a killed process may not have synced it, or its
+//! sync may have failed, after which the kernel still serves the pages but never writes them. Later
+//! records and segment headers would declare that data durable. So before the first durable write,
+//! all files, including spares, and the directory are synced, and the tail that no record declares
+//! durable is rewritten. The bytes are identical, so a crash during this is harmless.
 
 use super::error::{LogError, Result};
 use super::medium::{LogFile, LogMedium};
@@ -17,11 +15,11 @@ use std::sync::Arc;
 /// A file, with its directory for messages.
 pub(crate) type Named = (String, Arc<dyn LogFile>);
 
-/// The end of the newest segment, for which no record speaks.
+/// The end of the newest segment, which no record declares durable.
 pub(crate) struct Tail {
     pub file: Named,
     pub range: Range<u32>,
-    /// Of its bytes, as the open saw them.
+    /// CRC of its bytes at recovery.
     pub crc: u32,
 }
 
@@ -29,16 +27,16 @@ pub(crate) struct Inherited {
     pub medium: Arc<dyn LogMedium>,
     pub files: Vec<Named>,
     pub tail: Option<Tail>,
-    /// Held meanwhile: whoever comes second must find it done.
+    /// Locked during the sync, so that a second caller waits for it.
     pub is_durable: Mutex<bool>,
 }
 
 impl Inherited {
-    /// Returns once all of it is durable. Done already it does nothing.
+    /// Blocks until all inherited data is durable. Idempotent.
     ///
     /// # Errors
-    /// [`LogError::Io`], which is final; [`LogError::Damaged`] when the kernel has let go of what the
-    /// medium never had.
+    /// [`LogError::Io`], which is fatal; [`LogError::Damaged`] if the kernel has evicted pages that
+    /// never reached storage.
     pub(crate) fn make_durable(&self) -> Result<()> {
         let mut is_durable = self.is_durable.lock();
         if *is_durable {

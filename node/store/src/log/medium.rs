@@ -1,8 +1,7 @@
-//! Where segment files lie: the seam between the log and the operating system.
+//! Segment file storage: the interface between the log and the OS.
 //!
-//! The log writes a range, then asks that it persist; what that takes is the medium's business. On
-//! DAX a write also writes its cache lines back, and [`LogFile::persist`] is the fence, to be asked
-//! for by the thread that wrote.
+//! The log writes a range, then asks the medium to persist it. On DAX a write also writes back its
+//! cache lines, and [`LogFile::persist`] is the fence, which the writing thread must issue.
 
 use crate::layout::log as layout;
 use crate::media::lines::{self, Asked, WriteBack};
@@ -16,21 +15,21 @@ use std::sync::{Arc, OnceLock};
 
 /// A directory of segment files.
 pub trait LogMedium: Send + Sync {
-    /// Where it is, for messages.
+    /// The directory's path, for messages.
     fn place(&self) -> String;
     /// Names of the files there, in no order.
     ///
     /// # Errors
     /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Makes a file of `bytes` zeros with space allocated to them, `head` at its front. All of that
-    /// is durable when this returns; the name need not be until [`sync_dir`](Self::sync_dir). An
-    /// older file of that name goes.
+    /// Creates or replaces a fully allocated, zero-filled file of `bytes` bytes that starts with
+    /// `head`. The contents are durable on return; the name only after
+    /// [`sync_dir`](Self::sync_dir).
     ///
     /// # Errors
     /// Any I/O error.
     fn create(&self, name: &str, bytes: u64, head: &[u8]) -> io::Result<Arc<dyn LogFile>>;
-    /// Opens a file that is there.
+    /// Opens an existing file.
     ///
     /// # Errors
     /// Any I/O error.
@@ -45,7 +44,7 @@ pub trait LogMedium: Send + Sync {
     /// # Errors
     /// Any I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Returns once created, renamed and removed names are durable, here and beside this directory.
+    /// Makes creates, renames and removals durable, in this directory and its parent.
     ///
     /// # Errors
     /// Any I/O error.
@@ -69,21 +68,21 @@ pub trait LogFile: Send + Sync {
     /// # Errors
     /// Any I/O error.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Returns once everything that this thread wrote before is durable. It promises nothing of what
-    /// others wrote, an earlier process among them.
+    /// Makes this thread's earlier writes durable. Promises nothing about writes by other threads
+    /// or earlier processes.
     ///
     /// # Errors
-    /// The system's: final, for a retried sync can report success for lost pages.
+    /// Any I/O error. It is fatal, because a retried sync can report success for lost pages.
     fn persist(&self) -> io::Result<()>;
-    /// Returns once all that is on its way to the medium is durable, whoever wrote it. What a sync has
-    /// failed to write before is on its way no more, though it can be read.
+    /// Makes all dirty data durable, regardless of its writer. Data from a failed sync is no longer
+    /// dirty, although it is still readable.
     ///
     /// # Errors
     /// As [`persist`](Self::persist).
     fn persist_all(&self) -> io::Result<()>;
-    /// Replaces the front of the file, a segment's header and what follows it, and makes it durable.
-    /// A crash leaves the old header, the new one, or, on media that tear a sector, one that says
-    /// that it was being replaced; behind it, anything.
+    /// Durably replaces the segment header and the bytes after it. A crash leaves the old header,
+    /// the new one or, on media that tear sectors, one marked as being replaced. The bytes after it
+    /// are then arbitrary.
     ///
     /// # Errors
     /// As [`write_at`](Self::write_at) and [`persist`](Self::persist).
@@ -95,8 +94,8 @@ pub trait LogFile: Send + Sync {
     fn warm(&self) {}
 }
 
-/// [`LogFile::replace_front`] where only eight bytes at a time are written whole or not at all: the
-/// magic, which is such a word, is taken away first and put back last.
+/// [`LogFile::replace_front`] for media with only 8-byte atomic writes: invalidates the magic word
+/// first and restores it last.
 pub(crate) fn replace_front_by_words(
     file: &(impl LogFile + ?Sized),
     bytes: &[u8],
@@ -141,7 +140,7 @@ impl DirMedium {
         Ok(Self { dir: dir.to_owned(), access })
     }
 
-    /// A directory that is only looked at.
+    /// Opens a directory read-only.
     pub(crate) fn look(dir: &Path) -> Self {
         Self { dir: dir.to_owned(), access: Access::Look }
     }
@@ -211,7 +210,7 @@ impl LogMedium for DirMedium {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if self.access == Access::Look {
-            // An unfinished file counts for nothing, so leaving it changes no answer.
+            // Unfinished files are ignored, so leaving one changes nothing.
             return Ok(());
         }
         std::fs::remove_file(self.dir.join(name))
@@ -220,8 +219,8 @@ impl LogMedium for DirMedium {
     fn sync_dir(&self) -> io::Result<()> {
         lines::asked(Asked::Sync);
         File::open(&self.dir)?.sync_all()?;
-        // The directory's own name must be as durable as what lies in it, and so must the pool's
-        // beside it: a log is purged behind a pool that has just taken another's place.
+        // Sync the parent too, for this directory's name and the pool's: the log may be purged
+        // right after a pool file was replaced.
         match self.dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             Some(parent) => File::open(parent)?.sync_all(),
             None => Ok(()),
@@ -317,7 +316,7 @@ impl LogFile for MappedFile {
     }
 
     fn persist_all(&self) -> io::Result<()> {
-        // Memory of the kernel has nothing to be written to.
+        // tmpfs has no backing store to sync.
         if self.write_back.is_none() {
             return Ok(());
         }
@@ -352,7 +351,8 @@ impl Mapping {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if found.blocks() * 512 < found.len() {
-            // As a copy of a directory may have them: touching a hole on a full tmpfs would end the process.
+            // A copied file may be sparse, and touching a hole on a full tmpfs would kill the
+            // process.
             allocate(file, 0, len as u64)?;
         }
         let map = Map::reserve(len, crate::layout::pool::PAGE as usize)?;

@@ -1,23 +1,28 @@
-//! The Raft log of a node: one for all its shards, so that one sync serves them all.
+//! A node's Raft write-ahead log, shared by all its shards so that one sync serves them all.
 //!
-//! Here live segments, records, votes and recovery. The log knows entries as bytes with a shard, a
-//! term and an index; it never knows what they mean, who leads, or what is committed. It imports
-//! ids, `layout::log`, which has every byte, and from `media` how to map and to write lines back; it
-//! reads no clock.
+//! Covers segments, records, votes and recovery. Entries are opaque bytes with a shard, a term and
+//! an index; the log knows nothing of leaders or commits. It depends only on ids, `layout::log` for
+//! the format, and `media` for mapping and cache-line write-back. It reads no clock.
 //!
-//! * [`record`]: records and headers as values. * [`index`]: what is known of a shard, in memory.
-//! * [`state`]: the log being written. * [`spares`]: segment files to use next.
-//! * [`recovery`]: the log being opened. * [`inherited`]: what that found, made durable.
-//! * [`salvage`]: what can be had of a damaged log. * [`medium`]: files. * [`crash_disk`]: those of tests.
+//! * [`record`]: record and header encoding.
+//! * [`index`]: per-shard in-memory state.
+//! * [`state`]: the write path.
+//! * [`spares`]: preallocated segment files.
+//! * [`recovery`]: opening a log.
+//! * [`inherited`]: syncing what recovery found.
+//! * [`salvage`]: recovering entries from a corrupt log.
+//! * [`medium`]: file access.
+//! * [`crash_disk`]: a simulated disk for tests.
 //!
-//! # How it is kept
-//! Everything is a record of one chain: entries, votes, truncations and purges of all shards in the
-//! order of the calls. An open replays the chain; nothing is ever changed in place, so a truncation
-//! is durable before any append that follows it, whatever shares its write.
+//! # Structure
+//! Entries, votes, truncations and purges of all shards form one chain of records, in call order.
+//! Opening replays the chain. Nothing is modified in place, so a truncation is durable before any
+//! later append, even if they share a write.
 //!
 //! # Locks
-//! One mutex over [`State`]; under it at most that of [`spares`]. Callbacks run outside of both, and so do
-//! the checksums of entries and all writes to files. [`immediate`] says what is copied under it.
+//! One mutex guards [`State`]; only the [`spares`] mutex may be taken under it. Callbacks, entry
+//! checksums and file writes run outside both. [`immediate`] describes the copies made under the
+//! lock.
 
 pub mod crash_disk;
 mod error;
@@ -56,8 +61,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Called once, when what it was given for is as durable as the log's kind promises, or never will
-/// be. Callbacks of one log run in the order of the calls, and hold no lock of the log.
+/// Completion callback: called once, when the write is as durable as the log's kind promises, or
+/// has failed. Callbacks run in submission order, with no log lock held.
 pub type Done = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// When an append counts as durable.
@@ -70,24 +75,24 @@ pub enum LogKind {
     Memory,
     /// On a file system: when the write has reached the disk (`O_DSYNC`).
     File,
-    /// On a file system: as soon as it is in the page cache, which is synced every second. Votes
-    /// are synced at once all the same.
+    /// On a file system: once it is in the page cache, which is synced every second. Votes are
+    /// still synced immediately.
     FileEverySec,
 }
 
 /// How to open a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// The node's directory: segments lie in `log/` in it. Made when it is missing.
+    /// The node's directory. Segments are in its `log/` subdirectory, which is created if missing.
     pub dir: PathBuf,
     /// When an append counts as durable.
     pub kind: LogKind,
-    /// Length of a segment in bytes; a log that is there keeps its own.
+    /// Segment length in bytes. An existing log keeps its own.
     pub segment_bytes: u64,
-    /// Identity for a log that is made now; one that is there keeps its own. Draw it at random and
-    /// show it to no client: it salts checksums, so that no value can be made to look like a record.
+    /// UUID for a new log; an existing log keeps its own. It must be random and hidden from
+    /// clients: it salts checksums, so that a value cannot be crafted to look like a record.
     pub uuid: [u8; 16],
-    /// Identity of this boot of the machine; zeros when it is of no interest.
+    /// The machine's boot id, or zeros if unused.
     pub boot_id: [u8; 16],
 }
 
@@ -100,7 +105,7 @@ impl LogOptions {
     }
 }
 
-/// What an open found.
+/// The result of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Every shard that the log knows.
@@ -109,17 +114,17 @@ pub struct Recovered {
     pub uuid: [u8; 16],
     /// The boot under which it was last written.
     pub boot_id: [u8; 16],
-    /// Whether nothing was there.
+    /// Whether the log was newly created.
     pub created: bool,
     /// Segments that are still needed.
     pub segments: usize,
-    /// Bytes that were read for that.
+    /// Bytes scanned during recovery.
     pub scanned_bytes: u64,
-    /// A last batch that was not whole: never acknowledged, and dropped.
+    /// An incomplete last batch, which was never acknowledged and has been dropped.
     pub cut: Option<Cut>,
 }
 
-/// Where an incomplete last batch was cut.
+/// The location of a dropped incomplete batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The file, with its directory.
@@ -128,7 +133,7 @@ pub struct Cut {
     pub offset: u64,
 }
 
-/// What the log holds of a shard.
+/// A shard's log state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShardState {
     /// The last vote saved.
@@ -146,20 +151,20 @@ pub struct ShardState {
 pub struct SegmentLook {
     /// The file, with its directory.
     pub file: String,
-    /// Its place in the order of segments; 0: never used.
+    /// Its position in segment order; 0 if never used.
     pub generation: u64,
     /// Its length in bytes.
     pub len_bytes: u64,
-    /// Whether it holds what an open needs; else it is kept to be used again.
+    /// Whether recovery needs it. Otherwise it is a spare.
     pub is_needed: bool,
 }
 
-/// What a log takes on its medium.
+/// A log's storage usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogUsage {
-    /// All segment files, those that lie ready among them.
+    /// Size of all segment files, including spares.
     pub file_bytes: u64,
-    /// The entries that were not purged.
+    /// Size of the unpurged entries.
     pub held_bytes: u64,
 }
 
@@ -172,7 +177,7 @@ pub struct Entry<'a> {
     pub term: Term,
     /// Its position: one more than the last one's. The first entry of a shard may have any.
     pub index: LogIndex,
-    /// What it holds.
+    /// The entry's kind.
     pub kind: EntryKind,
     /// Its bytes, in parts.
     pub payload: &'a [&'a [u8]],
@@ -206,13 +211,13 @@ pub struct OwnedEntry {
     pub term: Term,
     /// Its position.
     pub index: LogIndex,
-    /// What it holds.
+    /// The entry's kind.
     pub kind: EntryKind,
     /// Its bytes.
     pub payload: Vec<u8>,
 }
 
-/// An entry that a replay shows; its bytes are gone with the call.
+/// An entry borrowed for the duration of a replay callback.
 #[derive(Debug, Clone, Copy)]
 pub struct EntryRef<'a> {
     /// Its shard.
@@ -221,13 +226,13 @@ pub struct EntryRef<'a> {
     pub term: Term,
     /// Its position.
     pub index: LogIndex,
-    /// What it holds.
+    /// The entry's kind.
     pub kind: EntryKind,
     /// Its bytes.
     pub payload: &'a [u8],
 }
 
-/// The log. One a node; shared freely.
+/// The log. One per node; thread-safe.
 pub struct Log {
     inner: Arc<Inner>,
     threads: Vec<JoinHandle<()>>,
@@ -239,11 +244,11 @@ struct Inner {
     spares: Spares,
     /// There are no threads.
     by_hand: bool,
-    /// Only the log's thread writes. It changes under the state's lock.
+    /// Only the log's thread writes. Changed under the state lock.
     is_queued: AtomicBool,
     /// Something was queued, or the log closes.
     work: Condvar,
-    /// Much was written without a sync, or the log closes.
+    /// Unsynced bytes exceed the threshold, or the log is closing.
     unsynced: Condvar,
     /// Something became durable.
     progress: Condvar,
@@ -251,17 +256,17 @@ struct Inner {
 
 /// How often a [`LogKind::FileEverySec`] log is synced.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
-/// How much may be written without a sync before one is made early. What is dirty when a segment is
-/// full must be synced while appends wait.
+/// Unsynced bytes that trigger an early sync. Appends wait while a full segment's dirty bytes are
+/// synced.
 const SYNC_EARLY_BYTES: u32 = 4 << 20;
 
 impl Log {
-    /// Opens the log, or makes one.
+    /// Opens or creates the log.
     ///
     /// # Errors
-    /// [`LogError::Damaged`], [`LogError::Newer`], [`LogError::Foreign`] for what lies there,
-    /// [`LogError::Io`] for what the system refuses; each names the file and what to do. Nothing
-    /// that lies there is changed then.
+    /// [`LogError::Damaged`], [`LogError::Newer`] or [`LogError::Foreign`] for bad files, and
+    /// [`LogError::Io`] for failed system calls. Each names the file and the remedy. Existing files
+    /// are left unchanged.
     pub fn open(options: &LogOptions) -> Result<(Self, Recovered)> {
         let dir = options.dir.join("log");
         let access = match options.kind {
@@ -285,9 +290,9 @@ impl Log {
         Self::open_with(options, &options.dir.join("log"), access)
     }
 
-    /// Opens the log on `medium`, without threads: whoever holds it calls
-    /// [`write_next`](Self::write_next) in place of the log's own. Of the options the directory and
-    /// the kind's way of writing do not count. For tests and simulations.
+    /// Opens the log on `medium` without threads, for tests and simulations. The caller drives it
+    /// with [`write_next`](Self::write_next). The options' directory and the kind's file access
+    /// mode are ignored.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -299,23 +304,22 @@ impl Log {
         Ok((Self { inner: Arc::new(inner), threads: Vec::new() }, recovered))
     }
 
-    /// Writes the oldest batch that waits for the log's thread, and calls back; says whether there
-    /// was one. For logs [opened by hand](Self::open_by_hand).
+    /// Writes the oldest queued batch and runs its callbacks. Returns whether there was one. For
+    /// logs [without threads](Self::open_by_hand).
     pub fn write_next(&self) -> bool {
         self.inner.step()
     }
 
-    /// Whether a batch waits for the log's thread, or what earlier runs left.
+    /// Whether a batch is queued, or data from earlier runs still needs syncing.
     #[must_use]
     pub fn has_queued(&self) -> bool {
         let state = self.inner.state.lock();
         state.inherited.is_some() || !state.queue.is_empty()
     }
 
-    /// Whether what earlier runs left is durable. Until then nobody may be told that this node has
-    /// it; an [`append`](Self::append) of nothing is done as soon as it is, and fails where it never
-    /// will be. Logs in memory, and those that are synced every second, promise no more than that it
-    /// can be read.
+    /// Whether the data recovered from earlier runs is durable. Until then this node must not
+    /// acknowledge having it. An empty [`append`](Self::append) completes once it is durable, or
+    /// fails if it never will be. In-memory and every-second logs only promise that it is readable.
     #[must_use]
     pub fn has_taken_over(&self) -> bool {
         if matches!(self.inner.kind, LogKind::Memory | LogKind::FileEverySec) {
@@ -344,8 +348,8 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// What lies in `dir`, a log's own directory, verified as an open would and changed by nothing:
-    /// what an open would find, and the segment files in the order of their use.
+    /// Verifies the log directory `dir` as an open would, without modifying it. Returns the
+    /// recovery result and the segment files in order of use.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -366,18 +370,18 @@ impl Log {
         Ok(())
     }
 
-    /// Whether appends are reported done before the medium has them, which it does within a second.
+    /// Whether appends complete before they are synced, which happens within a second.
     pub fn is_lazy(&self) -> bool {
         self.inner.kind == LogKind::FileEverySec
     }
 
-    /// Leaves all writing to the log's thread from now on, also where it goes only into the page cache: a disk that
-    /// stalls holds that up too. A log on a disk is then [immediate](Self::is_immediate) no more. Call it
-    /// before anybody asks that.
+    /// Moves all writes to the log's thread, even page-cache writes, which a stalled disk can also
+    /// block. A disk log is then no longer [immediate](Self::is_immediate). Call this before that
+    /// is first queried.
     pub fn queue_appends(&self) {
         if self.is_lazy() && !self.inner.by_hand {
             let mut state = self.inner.state.lock();
-            // Callers that write by themselves finish first.
+            // Let callers that are writing inline finish first.
             while self.is_immediate() && (state.inflight.is_some() || !state.queue.is_empty()) {
                 self.inner.progress.wait(&mut state);
             }
@@ -391,13 +395,13 @@ impl Log {
         self.inner.immediate()
     }
 
-    /// Appends `entries`, all or none of them, and calls `done` when they are durable: before this
-    /// returns if the log [is immediate](Self::is_immediate). They can be read once this returns.
-    /// Should a crash come before `done`, the next open may find none, all, or the first few.
+    /// Appends all of `entries` or none, and calls `done` once they are durable: before returning
+    /// if the log [is immediate](Self::is_immediate). They are readable when this returns. After a
+    /// crash before `done`, recovery may find any prefix of them.
     ///
     /// # Errors
-    /// To `done`: [`LogError::OutOfOrder`] and [`LogError::TooLarge`] when nothing was appended;
-    /// [`LogError::Io`], after which the log is of no more use.
+    /// Passed to `done`: [`LogError::OutOfOrder`] or [`LogError::TooLarge`] if nothing was
+    /// appended; [`LogError::Io`], which poisons the log.
     pub fn append(&self, entries: &[Entry<'_>], done: Done) {
         let crcs: Vec<u32> = entries.iter().map(Entry::payload_crc).collect();
         let append = |state: &mut State| {
@@ -439,9 +443,9 @@ impl Log {
         self.inner.submit(|state| state.truncate(shard, keep), done);
     }
 
-    /// Drops the entries up to `upto`, which may lie beyond the last one: then the log goes on
-    /// after it, as a snapshot's receiver wants. It becomes durable with what follows: a crash may
-    /// bring the entries back. Purging what is purged does nothing.
+    /// Drops the entries up to `upto`. If that is past the last entry, the log continues after it,
+    /// as needed after a snapshot transfer. The purge becomes durable with later writes, so a crash
+    /// may restore the entries. Idempotent.
     ///
     /// # Errors
     /// As [`append`](Self::append).
@@ -451,8 +455,8 @@ impl Log {
         self.inner.go(&mut state)
     }
 
-    /// Forgets a shard whose replica is no longer here: its entries, its vote, and how far it had come. One
-    /// that comes here again begins anew.
+    /// Removes all state of a shard whose replica has left this node: entries, vote and last log
+    /// id. If the shard returns, it starts empty.
     ///
     /// # Errors
     /// As [`append`](Self::append).
@@ -462,7 +466,7 @@ impl Log {
         self.inner.go(&mut state)
     }
 
-    /// Reads entries of `range`, as many as there are payload bytes allowed for, but at least one.
+    /// Reads entries in `range`, up to `max_bytes` of payload but at least one.
     ///
     /// # Errors
     /// [`LogError::NotHeld`] when the range begins where no entry is held, or reaches beyond the
@@ -473,16 +477,15 @@ impl Log {
         range: Range<LogIndex>,
         max_bytes: usize,
     ) -> Result<Vec<OwnedEntry>> {
-        // One look-up, so that what comes back is the log as it was at one moment.
+        // A single lookup, so that the result is consistent.
         let found = self.inner.locate(shard, range, max_bytes, usize::MAX)?;
         found.into_iter().map(Found::owned).collect()
     }
 
-    /// Shows the entries of `shard` from `from` to the last one to `visit`, in order, holding no
-    /// more than a few of them in memory.
+    /// Visits the entries of `shard` in order from `from` to the end, holding only a few in memory.
     ///
     /// # Errors
-    /// As [`read`](Self::read); [`LogError::Stopped`] with what `visit` said.
+    /// As [`read`](Self::read); [`LogError::Stopped`] with the error from `visit`.
     pub fn replay(
         &self,
         shard: ShardId,
@@ -507,14 +510,14 @@ impl Log {
         Ok(())
     }
 
-    /// What is held of `shard`, counting what is on its way to the medium.
+    /// Returns a shard's state, including queued writes.
     #[must_use]
     pub fn shard(&self, shard: ShardId) -> ShardState {
         let state = self.inner.state.lock();
         state.shards.get(&shard).map(ShardState::of).unwrap_or_default()
     }
 
-    /// The shards of which anything is known.
+    /// Returns the shards that have any state.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardId> {
         self.inner.state.lock().shards.keys().copied().collect()
@@ -538,17 +541,17 @@ impl Log {
         self.inner.state.lock().shards.get(&shard)?.vote.clone()
     }
 
-    /// Whether no segment lies ready to go on in: whoever appends much had better ask for the
-    /// [`refusal`](Self::refusal) each time.
+    /// Whether no spare segment is ready. Heavy writers should then check
+    /// [`refusal`](Self::refusal) before each append.
     #[inline]
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.inner.spares.is_bare()
     }
 
-    /// Why there is no segment to go on in, once the newest may not take the longest entry: the disk is full. What is
-    /// left is for what has begun, and for votes. A log that runs out of segments all
-    /// the same is of no more use; so whoever would append more is to wait until this says nothing.
+    /// Returns the disk-full error if no spare segment can be created and the largest entry may not
+    /// fit in the current one. The remaining space is for in-flight writes and votes. Running out
+    /// of segments poisons the log, so writers must wait until this returns `None`.
     #[must_use]
     pub fn refusal(&self) -> Option<LogError> {
         if !self.is_short() || self.inner.state.lock().takes_any_entry() {
@@ -557,15 +560,15 @@ impl Log {
         self.inner.spares.refusal()
     }
 
-    /// How many segments entries lie in. When it grows although most shards purge, one pins them:
+    /// Number of live segments. If it grows although most shards purge, one shard is pinning them:
     /// see [`relocate`](Self::relocate).
     #[must_use]
     pub fn segments(&self) -> usize {
         self.inner.state.lock().chain_len()
     }
 
-    /// Whether segments lie nearly empty in the midst of the log: a shard that seldom purges pins them, and all behind
-    /// them. See [`relocate`](Self::relocate).
+    /// Whether live segments are mostly empty, because a shard that rarely purges pins an old
+    /// segment and all later ones. See [`relocate`](Self::relocate).
     #[must_use]
     pub fn is_sparse(&self) -> bool {
         let (segments, held_bytes) = self.inner.state.lock().in_use();
@@ -573,12 +576,12 @@ impl Log {
         segments as u64 * segment_bytes > 2 * held_bytes + SEGMENTS_BESIDE * segment_bytes
     }
 
-    /// Gives the room of segments back that only lie ready, but for one: where the medium has no more for others.
+    /// Deletes all spare segments but one, to free storage.
     pub fn give_back(&self) {
         self.inner.spares.give_back();
     }
 
-    /// What the log takes.
+    /// Returns the log's storage usage.
     #[must_use]
     pub fn usage(&self) -> LogUsage {
         let (segments, held_bytes) = self.inner.state.lock().in_use();
@@ -586,8 +589,8 @@ impl Log {
         LogUsage { file_bytes: files * self.inner.spares.segment_bytes, held_bytes }
     }
 
-    /// Entries of `shard` that are held, one for each `every_bytes` of them and the last one, with the bytes of all up to
-    /// it.
+    /// Samples a shard's entries, one per `every_bytes` plus the last, each with the cumulative
+    /// payload bytes.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -608,8 +611,8 @@ impl Log {
 
     /// Copies entries of the oldest segment to the log's end, up to `budget_bytes` but at least
     /// one, so that a shard which seldom purges does not pin it. Returns how many; 0 when the
-    /// oldest segment is the newest. Call it again while [`segments`](Self::segments) says so; the
-    /// segment is set free by the next purge of any shard, or when the next one is opened.
+    /// oldest segment is the newest. Repeat while [`segments`](Self::segments) is too high; the
+    /// segment is freed by the next purge of any shard, or when the next one is opened.
     ///
     /// # Errors
     /// As [`append`](Self::append) and [`read`](Self::read).
@@ -617,8 +620,7 @@ impl Log {
         self.inner.relocate(budget_bytes)
     }
 
-    /// Returns once everything submitted before is durable on the disk, also where that is not
-    /// what appends wait for.
+    /// Blocks until everything submitted so far is synced, even if appends do not wait for syncs.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -626,8 +628,8 @@ impl Log {
         self.inner.flush()
     }
 
-    /// Returns once the entry `index` of `shard`, if it is held, is durable on the medium, also where
-    /// that is not what appends wait for.
+    /// Blocks until entry `index` of `shard`, if held, is synced, even if appends do not wait for
+    /// syncs.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -635,8 +637,7 @@ impl Log {
         self.inner.wait_durable(shard, index)
     }
 
-    /// Flushes, and refuses everything from now on. Dropping the log does the same, but cannot
-    /// say what went wrong.
+    /// Flushes and rejects further calls. Dropping the log does the same, but cannot report errors.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -647,9 +648,9 @@ impl Log {
     }
 }
 
-/// So many segments a log may have beyond twice what is held in them.
+/// Segments allowed beyond twice the live bytes before the log counts as sparse.
 const SEGMENTS_BESIDE: u64 = 4;
-/// How much a replay looks up at once.
+/// Payload bytes located per replay batch.
 const REPLAY_BYTES: usize = 1 << 20;
 
 impl Drop for Log {
@@ -681,7 +682,7 @@ enum From {
 }
 
 impl Found {
-    /// Fills `buf` with the record, and says what it is.
+    /// Reads the record into `buf`. Returns its header and kind.
     fn read(self, buf: &mut Vec<u8>) -> Result<(Record, EntryKind)> {
         let bytes = layout::RECORD_BYTES + self.loc.len as usize;
         let segment = match self.from {
@@ -712,7 +713,7 @@ impl Found {
     }
 }
 
-/// The header of a record that was not written yet, so that its checksum is not there either.
+/// Parses the header of an unwritten record, which has no checksum yet.
 fn entry_of(bytes: &[u8]) -> Option<(Record, EntryKind)> {
     let record = Record::fields(bytes);
     Some((record, EntryKind::from_code(record.kind)?))
@@ -740,7 +741,7 @@ impl Inner {
         let uuid = found.recovered.uuid;
         let spares =
             Spares::new(medium, uuid, segment_bytes, threads, found.spares, found.next_number);
-        // The boot id lies in the header of the segment that is written to. On a full disk it stays what it was.
+        // The boot id is stored in the current segment's header. On a full disk it stays unchanged.
         if !found.resume.must_rotate && found.recovered.boot_id != options.boot_id {
             found.resume.must_rotate = spares.has_one();
         }
@@ -764,14 +765,14 @@ impl Inner {
         !self.is_queued.load(Ordering::Relaxed)
     }
 
-    /// Lets `change` queue records, and sees to it that `done` is called.
+    /// Runs `change` to queue records, and arranges for `done` to be called.
     fn submit(&self, change: impl FnOnce(&mut State) -> Result<()>, done: Done) {
         let mut state = self.state.lock();
         let result = change(&mut state).and_then(|()| self.go(&mut state));
         let (now, result) = match result {
             Ok(()) if self.immediate() => (Some(done), Ok(())),
             Ok(()) => (state.attach(done), Ok(())),
-            // In order: a refusal is no reason to overtake what is under way.
+            // Even an error must not overtake earlier callbacks.
             Err(e) if state.poison.is_none() && !self.immediate() => {
                 let refuse = e.clone();
                 let done: Done = Box::new(move |before| done(before.and(Err(refuse))));
@@ -785,7 +786,7 @@ impl Inner {
         }
     }
 
-    /// Sets what is queued on its way: at once, or on the log's thread.
+    /// Writes the queue inline, or wakes the log's thread.
     fn go(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
         if self.immediate() {
             return self.drain(state);
@@ -800,7 +801,7 @@ impl Inner {
         }
     }
 
-    /// Makes durable what earlier runs left, unless that is done, while the lock is held.
+    /// Syncs the data from earlier runs if needed, while holding the lock.
     fn take_over_under(&self, state: &mut State) -> Result<()> {
         let Some(inherited) = state.inherited.clone() else { return Ok(()) };
         if let Err(e) = inherited.make_durable() {
@@ -810,7 +811,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Makes durable what earlier runs left, unless that is done. Returns whether it was not.
+    /// Syncs the data from earlier runs if needed. Returns whether it was.
     fn take_over(&self) -> bool {
         let Some(inherited) = self.state.lock().inherited.clone() else { return false };
         let outcome = inherited.make_durable();
@@ -828,8 +829,8 @@ impl Inner {
         true
     }
 
-    /// Writes the oldest chunk, with the lock released meanwhile; before the first one, what earlier
-    /// runs left. Returns whether there was anything.
+    /// Writes the oldest chunk without holding the lock, or first syncs the data from earlier runs.
+    /// Returns whether there was any work.
     fn step(&self) -> bool {
         if self.take_over() {
             return true;
@@ -849,7 +850,7 @@ impl Inner {
             Ok(()) => state.wrote(&chunk, &self.spares),
             Err(e) => failed = state.fail(e),
         }
-        // Readers copied what they wanted under the lock, so nobody else holds it.
+        // Readers copy under the lock, so this is the only reference.
         if let Some(chunk) = Arc::into_inner(chunk) {
             state.reuse(chunk.buf);
         }
@@ -862,7 +863,8 @@ impl Inner {
         true
     }
 
-    /// The log's thread: one write in flight, and what arrives meanwhile is the next batch.
+    /// The writer thread: one write is in flight, and records that arrive meanwhile form the next
+    /// batch.
     fn write_all(&self) {
         loop {
             while !self.immediate() && self.step() {}
@@ -881,8 +883,8 @@ impl Inner {
     fn sync_all(&self) {
         let mut state = self.state.lock();
         while !state.closed {
-            // Woken early by much to sync, or by the end. No clock is read: what matters is that
-            // a sync follows each write within the second.
+            // Woken early by many dirty bytes or by shutdown. No clock is needed: a sync only has
+            // to follow each write within a second.
             self.unsynced.wait_for(&mut state, SYNC_EVERY);
             if state.durable < state.written && state.poison.is_none() {
                 MutexGuard::unlocked(&mut state, || self.sync());
@@ -890,7 +892,7 @@ impl Inner {
         }
     }
 
-    /// Syncs what was written when it is called.
+    /// Syncs everything written so far.
     fn sync(&self) {
         self.take_over();
         let (segment, position) = {
@@ -1044,7 +1046,7 @@ fn from(state: &State, loc: Loc) -> Result<From> {
     })
 }
 
-/// Ends the log should a thread of it panic: who waits must hear of it.
+/// Poisons the log if one of its threads panics, so that waiters are notified.
 struct PanicGuard<'a>(&'a Inner);
 
 impl Drop for PanicGuard<'_> {

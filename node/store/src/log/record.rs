@@ -20,14 +20,14 @@ impl LogId {
     }
 }
 
-/// What an entry holds.
+/// The kind of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// Operations.
     Normal,
     /// A membership.
     Membership,
-    /// Nothing: a leader's first.
+    /// A leader's initial no-op.
     Blank,
 }
 
@@ -113,7 +113,7 @@ impl Record {
         }
     }
 
-    /// The bytes, with whatever `crc` says.
+    /// Encodes the header without recomputing `crc`.
     pub(crate) fn encode(&self) -> [u8; layout::RECORD_BYTES] {
         let mut b = [0u8; layout::RECORD_BYTES];
         put(&mut b, record::CRC, self.crc.to_le_bytes());
@@ -136,17 +136,16 @@ impl Record {
         layout::record_bytes(self.payload_len as usize)
     }
 
-    /// Where an entry stands.
+    /// The entry's term and index.
     pub(crate) fn log_id(&self) -> LogId {
         LogId::new(Term(self.term), LogIndex(self.index))
     }
 }
 
-/// Where the checksums of a segment's record headers begin.
+/// Returns the seed for a segment's record header checksums.
 ///
-/// What an earlier generation left lies where records are looked for after a crash, and clients
-/// chose its bytes. They must not be able to make it look like a record, so the checksum begins
-/// with something they do not know.
+/// After a crash, recovery scans stale bytes from earlier generations, which clients chose. A
+/// secret seed prevents them from forging a record.
 pub(crate) fn salt(uuid: &[u8; 16], generation: u64) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(uuid);
@@ -160,8 +159,8 @@ fn checksum(bytes: &[u8], salt: u32) -> u32 {
     crc.finalize()
 }
 
-/// Completes the records of a batch, which begin at the front of `batch`: what they need to know of
-/// the batch is known only now that it is closed. Returns the last record's checksum.
+/// Fills in the batch fields and checksums of the records in a closed `batch`. Returns the last
+/// record's checksum.
 pub(crate) fn seal(
     batch: &mut [u8],
     batch_end: u32,
@@ -195,7 +194,7 @@ pub(crate) struct Header {
     pub prev_end: u32,
     pub prev_crc: u32,
     pub first_live: u64,
-    /// It names another version or other features than this build would. Not written.
+    /// The header's version or features differ from this build's. Not stored.
     pub differs: bool,
 }
 
@@ -233,8 +232,8 @@ impl Header {
         if b[..layout::MAGIC.len()] != layout::MAGIC {
             return Err(BadHeader::Damaged("not a log segment (bad magic)", header::MAGIC));
         }
-        // A newer format may put its checksum elsewhere, so its version counts even when ours is
-        // wrong: should a flipped bit have made it newer, the log is refused all the same.
+        // A newer format may put its checksum elsewhere, so trust a newer version even if the
+        // checksum fails. If a bit flip caused it, the log is refused either way.
         let whole = crc32fast::hash(&b[..header::CRC]) == get_u32(b, header::CRC);
         let version = get_u16(b, header::VERSION);
         if !whole && version <= layout::VERSION {

@@ -1,9 +1,9 @@
-//! Opening a log: which segments count, what they say, and where to go on.
+//! Log recovery: finds the live segments, replays them, and determines where to append.
 //!
-//! The newest segment is scanned first, for it says which older ones are still needed; those are
-//! then replayed in order. Everything before the newest segment's last batch was durable when that
-//! was written, so anything wrong there is damage, and an error; a last batch that is not whole was
-//! never acknowledged, and is cut.
+//! The newest segment is scanned first, because it says which older ones are needed; those are then
+//! replayed in order. Everything before the last batch was durable when that batch was written, so
+//! any defect there is corruption and an error. An incomplete last batch was never acknowledged,
+//! and is dropped.
 
 use super::error::{LogError, Result};
 use super::index::{Loc, ShardLog};
@@ -20,17 +20,17 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// What was found.
+/// The output of recovery.
 pub(crate) struct Found {
     pub resume: Resume,
     pub recovered: Recovered,
     pub spares: Vec<SegmentFile>,
     pub next_number: u32,
-    /// Of the files there, when there are any.
+    /// Length of the existing segment files, if any.
     pub segment_bytes: Option<u64>,
 }
 
-/// A segment file and what its header says.
+/// A segment file with its header.
 #[derive(Clone)]
 pub(crate) struct Candidate {
     file: SegmentFile,
@@ -38,7 +38,7 @@ pub(crate) struct Candidate {
     pub header: Header,
 }
 
-/// Looks at what lies in `medium` as an open would, and at each segment file.
+/// Runs recovery on `medium` and lists its segment files.
 pub(crate) fn look(medium: &Arc<dyn LogMedium>) -> Result<(Recovered, Vec<SegmentLook>)> {
     let (candidates, _) = candidates(medium)?;
     let found = recover(medium, [0; 16])?;
@@ -55,7 +55,7 @@ pub(crate) fn look(medium: &Arc<dyn LogMedium>) -> Result<(Recovered, Vec<Segmen
     Ok((found.recovered, segments))
 }
 
-/// Opens what lies in `medium`. Writes nothing but removals of files that were never finished.
+/// Recovers the log in `medium`. Writes nothing, except to remove unfinished files.
 pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Result<Found> {
     let (candidates, next_number) = candidates(medium)?;
     let uuid = candidates.first().map_or(fresh_uuid, |c| c.header.uuid);
@@ -113,8 +113,8 @@ pub(crate) fn recover(medium: &Arc<dyn LogMedium>, fresh_uuid: [u8; 16]) -> Resu
     Ok(Found { resume, recovered, spares, next_number, segment_bytes })
 }
 
-/// What is to be made durable before anything is built on it: all files, for a segment that is not
-/// needed yet will be, and whoever made or copied it may not have come to sync it.
+/// Lists what must be synced before new writes: all files, because spares will be used later and
+/// may have been created or copied without a sync.
 fn inherited(
     medium: &Arc<dyn LogMedium>,
     candidates: &[Candidate],
@@ -137,7 +137,7 @@ impl Candidate {
     }
 }
 
-/// All segment files with sound headers, and the number for the next one.
+/// Returns all segment files with valid headers, and the next file number.
 fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
     let place = medium.place();
     let failed = |doing, e: &std::io::Error| LogError::io(doing, place.clone(), 0, e);
@@ -154,7 +154,7 @@ fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
         next_number = next_number.max(number.saturating_add(1));
         match candidate(medium, number, &name)? {
             Some(candidate) => found.push(candidate),
-            // Should the removal not last, the next open does it again.
+            // If a crash undoes the removal, the next open repeats it.
             None => {
                 medium
                     .remove(&name)
@@ -176,8 +176,8 @@ fn candidates(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, u32)> {
     Ok((found, next_number))
 }
 
-/// A segment file; `None` when a crash came while its header was being replaced: it held nothing
-/// that was needed, and nothing in it was durable yet.
+/// Opens a segment file. Returns `None` if a crash interrupted the replacement of its header; it
+/// then holds nothing needed or durable.
 pub(crate) fn candidate(
     medium: &Arc<dyn LogMedium>,
     number: u32,
@@ -224,12 +224,12 @@ struct Newest {
     records: Vec<(u32, Record)>,
     first_live: u64,
     cut: Option<Cut>,
-    /// A segment after it was about to be opened: this one ends where that says.
+    /// A later segment was being opened, and its header gives this one's end.
     superseded: bool,
 }
 
 impl Newest {
-    /// What was written behind the last place that a record says was durable.
+    /// Returns the bytes after the last offset that a record declares durable.
     fn tail(&self, window: &mut Window) -> Result<Tail> {
         let durable_to = self.records.iter().map(|(_, record)| record.durable_to).max();
         let end = self.scan.end;
@@ -248,8 +248,8 @@ fn newest(candidates: &[Candidate], window: &mut Window) -> Result<Option<Newest
     if !opened.records.is_empty() {
         return Ok(Some(opened));
     }
-    // A crash while it was being opened: the header is there, the marks are not. Nothing else can
-    // be in it, and the segment before it is whole.
+    // A crash interrupted its opening: it has a header but no marks. It holds nothing else, and the
+    // previous segment is complete.
     if top.header.prev_generation == 0 {
         return Ok(None);
     }
@@ -302,7 +302,7 @@ fn chain(candidates: &[Candidate], newest: &Newest) -> Result<Vec<Candidate>> {
     let mut chain = vec![newest.at.clone()];
     let mut at = &newest.at;
     while at.header.generation != newest.first_live {
-        // Generations fall along the chain, so this ends.
+        // Generations decrease along the chain, so this terminates.
         if at.header.generation < newest.first_live || at.header.prev_generation == 0 {
             let what = format!("segment {} is needed, but not in the chain", newest.first_live);
             let offset = layout::header::PREV_GENERATION as u64;
@@ -315,7 +315,7 @@ fn chain(candidates: &[Candidate], newest: &Newest) -> Result<Vec<Candidate>> {
     Ok(chain)
 }
 
-/// Goes through the chain, and returns what it says of each shard.
+/// Replays the chain. Returns each shard's state and the bytes scanned.
 fn replay(
     chain: &[Candidate],
     newest: &Newest,
@@ -382,8 +382,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The marks: in the first segment they are all that is known, in later ones they must say
-    /// what the replay came to.
+    /// Applies a segment's marks. In the first segment they set the initial state; in later ones
+    /// they must match the replayed state.
     fn open(
         &mut self,
         at: &Candidate,
@@ -421,7 +421,7 @@ impl Replay {
         }
     }
 
-    /// What was arrived at, once every entry that the marks spoke of was met, or purged.
+    /// Returns the final state, checking that every entry claimed by the marks was found or purged.
     fn complete(self, newest: &Candidate) -> Result<BTreeMap<ShardId, ShardLog>> {
         let complete = |(shard, replayed): (ShardId, Replayed)| match replayed.complete() {
             Ok(log) => Ok((shard, log)),
@@ -440,21 +440,21 @@ impl ShardState {
     }
 }
 
-/// Where a scan came to.
+/// The result of scanning a segment.
 struct Scan {
     /// End of the last whole batch.
     end: u32,
     /// Checksum of the last record before that.
     chain: u32,
-    /// Records of this generation lie behind it.
+    /// Records of this generation exist past the end.
     leftovers: bool,
 }
 
-/// Sees each whole batch, in order.
+/// Callback for each complete batch, in order.
 type Visit<'a> = dyn FnMut(&[(u32, Record)], &mut Window) -> Result<()> + 'a;
 
-/// Goes through the batches of a segment up to `end`, where the segment after it says that the last
-/// record is, and its checksum; without that, up to the first batch that is not whole.
+/// Scans a segment's batches up to `end`, the offset and checksum from the next segment's header.
+/// Without `end`, stops at the first incomplete batch.
 fn scan(
     at: &Candidate,
     end: Option<(u32, u32)>,
@@ -501,7 +501,7 @@ fn scan(
     Ok(scan)
 }
 
-/// A record that is not what it should be.
+/// An invalid record.
 struct Bad {
     offset: u32,
     what: &'static str,
@@ -520,7 +520,7 @@ fn read_batch(
     let mut end = None;
     loop {
         let bad = |what| Ok(Some(Bad { offset, what }));
-        // A limit is what another segment says, and may lie before the first record.
+        // The limit comes from another segment, and may be before the first record.
         if limit.saturating_sub(offset) < layout::RECORD_BYTES as u32 {
             return bad("a record begins where none fits");
         }
@@ -545,7 +545,7 @@ fn read_batch(
             return bad("the checksum of a payload is wrong");
         }
         if !known(record.kind) {
-            // Sound, so nothing that a crash could have left.
+            // The checksum is valid, so this is not a torn write.
             let what = format!("a record of unknown kind {}", record.kind);
             return Err(LogError::damaged(&at.path, u64::from(offset), what));
         }
@@ -563,8 +563,8 @@ pub(crate) fn known(code: u8) -> bool {
         || matches!(code, kind::VOTE | kind::TRUNCATE | kind::PURGE | kind::MARK)
 }
 
-/// Whether records of this generation lie at or behind `end`, where the last whole batch ends.
-/// One that was written when the bad record was durable already proves that it was damaged since.
+/// Whether records of this generation exist at or after `end`, the end of the last complete batch.
+/// One that declares the bad record durable proves corruption.
 fn look_behind(
     at: &Candidate,
     salt: u32,
@@ -581,7 +581,7 @@ fn look_behind(
         let len = ((limit - from) as usize).min(STEP);
         let mut candidates = Vec::new();
         let bytes = window.get(at, from, len)?;
-        // A header is found by its generation; its checksum then tells.
+        // Find candidate headers by their generation, then verify their checksums.
         for (i, word) in bytes.chunks_exact(layout::ALIGN).enumerate() {
             if word == generation {
                 candidates.push(from + (i * layout::ALIGN) as u32);
@@ -608,7 +608,7 @@ fn look_behind(
     Ok(leftovers)
 }
 
-/// A piece of a file in memory: records are looked at in place, files are read in large steps.
+/// A read buffer: files are read in large blocks, and records are parsed in place.
 pub(crate) struct Window {
     file: Option<Arc<dyn LogFile>>,
     start: u64,
@@ -624,7 +624,7 @@ impl Window {
         Self { file: None, start: 0, buf: Vec::new(), len: 0 }
     }
 
-    /// Turns to another file.
+    /// Switches to another file.
     fn look_at(&mut self, file: &Arc<dyn LogFile>) {
         self.file = Some(Arc::clone(file));
         self.len = 0;
@@ -658,7 +658,7 @@ impl Window {
                 self.buf.resize(want, 0);
             }
             let Some(file) = &self.file else { return Err(std::io::ErrorKind::NotFound.into()) };
-            // Should it fail, nothing of the old piece is left to be taken for the new one.
+            // Invalidate first, so that a failed read leaves no stale bytes.
             self.len = 0;
             file.read_at(offset, &mut self.buf[..want])?;
             (self.start, self.len) = (offset, want);

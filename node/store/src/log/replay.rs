@@ -1,10 +1,10 @@
-//! One shard's log while it is being replayed.
+//! One shard's log during replay.
 //!
-//! A log is read from the oldest segment still needed, whose mark speaks of entries that lay in
-//! older ones. Each was copied since, to be met later and in any order, or purged, or cut off. A
-//! mark is input, and may speak of any number of them: only those that were met take memory.
+//! Replay starts at the oldest live segment, whose mark claims entries from older segments. Each
+//! has since been purged, truncated, or relocated, in which case it appears later, in any order. A
+//! mark is untrusted input and may claim any number of entries, so only those found take memory.
 //!
-//! Imports nothing of files.
+//! Does no I/O.
 
 use super::index::{Loc, ShardLog};
 use super::record::{LogId, Record};
@@ -13,19 +13,19 @@ use cairn_protocol::ids::LogIndex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// What a replay knows of one shard so far.
+/// One shard's replay state.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
     /// The shard without the entries in `marked`, which come right before those it holds.
     log: ShardLog,
-    /// Indices that the mark spoke of and that were neither purged nor cut off since.
+    /// Indices claimed by the mark that have not been purged or truncated since.
     marked: Range<u64>,
-    /// Those of them that were met.
+    /// Locations of the claimed entries found so far.
     met: BTreeMap<u64, Loc>,
 }
 
 impl Replayed {
-    /// Begins at a mark with this payload; `None` when that makes no sense.
+    /// Starts from a mark's payload. Returns `None` if it is invalid.
     pub(crate) fn from_mark(payload: &[u8]) -> Option<Self> {
         let (log, marked) = ShardLog::from_mark(payload)?;
         Some(Self { log, marked, met: BTreeMap::new() })
@@ -36,8 +36,8 @@ impl Replayed {
         self.log.vote = Some(vote);
     }
 
-    /// Applies a record, which lies at `loc`, other than a vote and a mark. Returns what is wrong
-    /// with it, if anything.
+    /// Applies the record at `loc`, which is not a vote or a mark. Returns an error description, if
+    /// any.
     pub(crate) fn apply(&mut self, record: &Record, loc: Loc) -> Option<String> {
         let id = record.log_id();
         match record.kind {
@@ -80,7 +80,7 @@ impl Replayed {
         self.log.purge(upto, drop);
     }
 
-    /// A copy of entry `id` lies at `loc`. It may be of one that was purged meanwhile.
+    /// Records a relocated copy of entry `id` at `loc`. The entry may have been purged meanwhile.
     fn moved(&mut self, id: LogId, loc: Loc) -> Option<String> {
         let index = id.index.0;
         if self.log.last.is_none_or(|last| last.index < id.index) {
@@ -99,7 +99,7 @@ impl Replayed {
         marked.or_else(|| self.log.first_held())
     }
 
-    /// Whether both say the same, wherever the entries lie.
+    /// Whether both states are equal, ignoring entry locations.
     pub(crate) fn same_state(&self, other: &Self) -> bool {
         self.log.vote == other.log.vote
             && self.log.purged == other.log.purged
@@ -107,12 +107,11 @@ impl Replayed {
             && self.first_held() == other.first_held()
     }
 
-    /// The shard's log at the end of the replay, or the index of an entry that a mark spoke of and
-    /// that was not met.
+    /// Returns the replayed log, or the index of a claimed entry that was not found.
     pub(crate) fn complete(self) -> Result<ShardLog, u64> {
         let Self { mut log, marked, met } = self;
         let mut met_indices = met.keys().copied();
-        // Ends behind what was met, however many there should be.
+        // Bounded by the entries found, however many are claimed.
         if let Some(missing) = marked.clone().find(|index| met_indices.next() != Some(*index)) {
             return Err(missing);
         }
@@ -190,7 +189,7 @@ mod tests {
             apply(&mut replayed, kind::NORMAL, FLAG_MOVED, met);
             assert_eq!(replayed.complete(), Err(missing), "{met:?}");
         }
-        // As many as there can be, of which none is there.
+        // The largest possible range, with no entry present.
         assert_eq!(marked(1..u64::MAX).complete(), Err(1));
     }
 
@@ -201,7 +200,7 @@ mod tests {
         apply(&mut replayed, kind::TRUNCATE, 0, &[9]);
         apply(&mut replayed, kind::NORMAL, 0, &[10, 11]);
         apply(&mut replayed, kind::PURGE, 0, &[6]);
-        // A copy of one that is purged by now.
+        // A copy of an already purged entry.
         apply(&mut replayed, kind::NORMAL, FLAG_MOVED, &[6, 7]);
         let log = replayed.complete().expect("all were met");
         assert_eq!((log.first, log.locs), (7, (7..=11).map(loc).collect()));

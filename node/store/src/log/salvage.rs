@@ -1,9 +1,8 @@
-//! What can be had of a damaged log: the entries that go on from where a sound pool ends.
+//! Salvages from a corrupt log the entries that follow an intact pool's last one.
 //!
-//! An open takes damage for an error, since nothing tells what lay there. Who has nowhere else to get
-//! the data from may do with less: here every segment is read for whatever records are sound, and
-//! those entries are kept that follow the pool's last one without a gap. Nothing is changed; what is
-//! kept goes into a new log.
+//! A normal open fails on corruption, since the lost contents are unknown. When there is no other
+//! copy of the data, this scans every segment for valid records and keeps the entries that follow
+//! the pool's last one without a gap. They are written to a new log; the old one is not modified.
 
 use super::error::{LogError, Result};
 use super::medium::{DirMedium, LogMedium};
@@ -16,7 +15,7 @@ use cairn_protocol::ids::{LogIndex, ShardId, Term};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Bytes that cannot be read as what the log wrote there.
+/// A corrupt byte range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hole {
     /// The file, with its directory.
@@ -27,14 +26,14 @@ pub struct Hole {
     pub len_bytes: u64,
 }
 
-/// What is sound in a log, for one shard.
+/// The salvageable part of one shard's log.
 pub struct Salvage {
     shard: ShardId,
     from: LogId,
     segments: Vec<Candidate>,
-    /// The entries behind `from`, without a gap: which segment, where, and what.
+    /// The consecutive entries after `from`: segment, offset and header.
     kept: Vec<(usize, u32, Record)>,
-    /// What is damaged.
+    /// The corrupt ranges.
     pub holes: Vec<Hole>,
     /// The last vote that can be read.
     pub vote: Option<Vec<u8>>,
@@ -45,8 +44,8 @@ pub struct Salvage {
 }
 
 impl Log {
-    /// Reads what lies in `dir`, a log's own directory, whatever is damaged there, for the entries of
-    /// `shard` behind `from`, the last one that its pool holds. Changes nothing.
+    /// Scans the log directory `dir`, skipping corruption, for the entries of `shard` after `from`,
+    /// its pool's last entry. Read-only.
     ///
     /// # Errors
     /// [`LogError::Newer`], [`LogError::Foreign`], [`LogError::Io`].
@@ -114,11 +113,11 @@ impl Salvage {
         if id.index <= self.from.index || is_copy && id.index <= self.last().index {
             return;
         }
-        // What is written once more was cut off before, even if the record of that is gone.
+        // A rewritten index implies a truncation, even if that record is lost.
         self.cut(id.index.0);
         let last = self.last();
-        // Behind a hole only an entry of the same term is known to follow: another leader may have
-        // replaced what came before it. What the pool holds nobody has replaced.
+        // After a hole, only an entry of the same term is known to follow: another leader may have
+        // replaced its predecessors. Entries in the pool are never replaced.
         let follows = !*is_torn || last == self.from || id.term == last.term;
         if id.index == last.index.next() && id.term >= last.term && follows {
             self.kept.push(place);
@@ -140,7 +139,7 @@ impl Salvage {
         self.kept.last().map_or(self.from, |(_, _, record)| record.log_id())
     }
 
-    /// Shows the last entry that is kept, if there is any.
+    /// Calls `visit` with the last salvaged entry, if any.
     ///
     /// # Errors
     /// [`LogError::Io`].
@@ -166,7 +165,8 @@ impl Salvage {
         Ok(visit(EntryRef { shard: self.shard, term, index, kind, payload }))
     }
 
-    /// Makes a log by `options` of what is kept of each shard, with this vote. It is durable when this returns.
+    /// Writes a new log with each shard's salvaged entries and the given vote. It is durable on
+    /// return.
     ///
     /// # Errors
     /// As [`Log::open`] and [`Log::append`].
@@ -180,7 +180,7 @@ impl Salvage {
         if self.from.index > LogIndex(0) {
             log.purge(self.shard, self.from)?;
         }
-        // What goes wrong ends the log, and its end tells.
+        // An error poisons the log, and closing it reports that.
         log.save_vote(self.shard, vote, Box::new(drop));
         let mut window = Window::new();
         for place in &self.kept {
@@ -201,7 +201,7 @@ fn segments(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, Vec<Hole>)> 
     let failed = |e: &std::io::Error| LogError::io("listing", medium.place(), 0, e);
     let (mut found, mut holes) = (Vec::<Candidate>::new(), Vec::new());
     let names = match medium.list() {
-        // All of it is gone.
+        // The whole log is missing.
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(|e| failed(&e))?,
     };
@@ -225,8 +225,7 @@ fn segments(medium: &Arc<dyn LogMedium>) -> Result<(Vec<Candidate>, Vec<Hole>)> 
     Ok((found, holes))
 }
 
-/// Shows each sound record of a segment that ends at `end`, where that is known, and returns what lies
-/// between them.
+/// Visits each valid record of a segment, up to `end` if known. Returns the holes between them.
 fn each_record(
     at: &Candidate,
     end: Option<u32>,
@@ -251,7 +250,7 @@ fn each_record(
         visit(offset, &record, window.payload(at, offset, &record)?);
         offset += record.bytes() as u32;
     }
-    // Behind the last record of the newest segment anything may lie.
+    // The bytes after the newest segment's last record are arbitrary.
     holes.extend(bad_from.filter(|_| end.is_some()).map(|from| hole(from, limit)));
     Ok(holes)
 }
@@ -264,7 +263,7 @@ fn sound_record(
     window: &mut Window,
 ) -> Result<Option<Record>> {
     let bytes = window.get(at, offset, layout::RECORD_BYTES)?;
-    // Most of what lies in a hole is told from a header by this alone.
+    // This cheap check rejects most positions in a hole.
     if get_u64(bytes, layout::record::GENERATION) != at.header.generation {
         return Ok(None);
     }

@@ -1,7 +1,7 @@
-//! Segment files that hold nothing any more, or nothing yet, ready to be opened as the next one.
+//! Spare segment files, new or recycled, ready to become the next segment.
 //!
-//! Making one takes milliseconds (16 MiB of zeros and two syncs), so a thread makes them ahead.
-//! Its lock is its own: it may be taken under the log's, never the other way round.
+//! Creating one takes milliseconds (16 MiB of zeros and two syncs), so a background thread does it
+//! in advance. This module's lock may be taken under the log's, never the reverse.
 
 use super::error::{LogError, Result};
 use super::medium::{LogFile, LogMedium};
@@ -25,32 +25,33 @@ pub(crate) fn file_name(number: u32) -> String {
     format!("{number:06}.seg")
 }
 
-/// Name of a file while it is made.
+/// Name suffix of a file being created.
 pub(crate) const UNFINISHED: &str = "new.tmp";
 
 /// Unused segment files beyond this many are removed: a burst must not hold its space for ever.
 const KEEP: usize = 3;
-/// The same once the medium had no room for somebody.
+/// Spares kept once the storage has been full.
 const KEEP_WHEN_SHORT: usize = 1;
 
-/// Those files stay until none was given back for this long. While long values are written, each commit frees many
-/// files that are needed again at once, and a new file costs more than the bytes that go into it.
+/// Surplus files are removed after none was returned for this long. Under large writes, each
+/// checkpoint frees many files that are needed again immediately, and creating a file costs more
+/// than filling it.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// How often the medium is asked again for a file that it had no room for.
+/// Retry interval for creating a file on full storage.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 struct Shelf {
     files: Vec<SegmentFile>,
-    /// More than are kept: the maker removes them, since that takes a while too.
+    /// Files beyond the limit. The background thread removes them, since that is slow too.
     surplus: Vec<SegmentFile>,
     keep: usize,
     next_number: u32,
-    /// The maker is at it.
+    /// The background thread is creating a file.
     making: bool,
-    /// The maker is asked for one.
+    /// A new file has been requested.
     wanted: bool,
-    /// Why the maker could not make the last one.
+    /// Why the last creation failed.
     refusal: Option<LogError>,
     stop: bool,
 }
@@ -59,10 +60,10 @@ pub(crate) struct Spares {
     medium: Arc<dyn LogMedium>,
     uuid: [u8; 16],
     pub(crate) segment_bytes: u64,
-    /// Whether a maker's thread runs.
+    /// Whether the background thread runs.
     ahead: bool,
     shelf: Mutex<Shelf>,
-    /// No file lies ready: for who asks often, and need not take the lock.
+    /// No spare is ready. Readable without the lock.
     is_bare: AtomicBool,
     changed: Condvar,
 }
@@ -84,8 +85,7 @@ impl Spares {
         Self { medium, uuid, segment_bytes, ahead, shelf, is_bare, changed }
     }
 
-    /// A file to open the next segment in: one that lies ready, else the one being made, else a
-    /// new one made now.
+    /// Takes a spare, waits for the one being created, or creates one now.
     pub(crate) fn take(&self) -> Result<SegmentFile> {
         let mut shelf = self.shelf.lock();
         loop {
@@ -109,7 +109,7 @@ impl Spares {
         self.make(number)
     }
 
-    /// Makes sure that a file lies ready, now; false when there is no room for one.
+    /// Creates a spare now if none is ready. Returns false if that fails.
     pub(crate) fn has_one(&self) -> bool {
         let mut shelf = self.shelf.lock();
         if shelf.files.is_empty() {
@@ -138,11 +138,11 @@ impl Spares {
         self.remove(&file.name);
     }
 
-    /// Removes all files that can be done without, now and from here on: others need the room.
+    /// Removes all dispensable spares and keeps fewer from now on, to free storage.
     pub(crate) fn give_back(&self) {
         let mut shelf = self.shelf.lock();
         while shelf.making {
-            // It takes room too, and may be the one that can be done without.
+            // The file being created takes space too, and may be dispensable.
             self.changed.wait(&mut shelf);
         }
         shelf.keep = KEEP_WHEN_SHORT;
@@ -153,7 +153,7 @@ impl Spares {
         files.iter().for_each(|file| self.remove(&file.name));
     }
 
-    /// Should the removal fail, or not last, the next open finds a spare.
+    /// If the removal fails or a crash undoes it, the next open finds a spare.
     fn remove(&self, name: &str) {
         let _ = self.medium.remove(name);
     }
@@ -170,14 +170,13 @@ impl Spares {
         shelf.files.len() + shelf.surplus.len()
     }
 
-    /// Whether no file lies ready. Only where they are made ahead.
+    /// Whether no spare is ready. Always false without the background thread.
     #[inline]
     pub(crate) fn is_bare(&self) -> bool {
         self.ahead && self.is_bare.load(Ordering::Acquire)
     }
 
-    /// Why there will be none soon, as far as the maker knows: it is asked for one, and waited for by
-    /// nobody.
+    /// Returns the last creation error, if any. Requests a spare if needed, without waiting.
     pub(crate) fn refusal(&self) -> Option<LogError> {
         let mut shelf = self.shelf.lock();
         if shelf.files.is_empty() && !shelf.making && shelf.refusal.is_none() {
@@ -187,7 +186,7 @@ impl Spares {
         shelf.refusal.clone()
     }
 
-    /// Makes sure that one will lie ready.
+    /// Requests a spare if none is ready.
     pub(crate) fn hint(&self) {
         let mut shelf = self.shelf.lock();
         if self.ahead && shelf.files.is_empty() {
@@ -196,7 +195,7 @@ impl Spares {
         }
     }
 
-    /// The maker's thread: makes what is wanted until it is told to stop.
+    /// The background thread: creates and removes files until stopped.
     pub(crate) fn run(&self) {
         let mut shelf = self.shelf.lock();
         while !shelf.stop {
@@ -228,7 +227,7 @@ impl Spares {
                     shelf.files.insert(0, file);
                     self.lies_ready(&mut shelf);
                 }
-                // Nobody's yet: there is room in the newest segment until it is full.
+                // Not fatal yet: the newest segment still has space.
                 Err(error) => shelf.refusal = Some(error),
             }
             self.changed.notify_all();
@@ -244,8 +243,8 @@ impl Spares {
         self.changed.notify_all();
     }
 
-    /// Makes a file: under another name until it is whole and durable, so that a crash leaves no
-    /// segment file that is not.
+    /// Creates a file under a temporary name and renames it once durable, so that a crash leaves no
+    /// partial segment file.
     fn make(&self, number: u32) -> Result<SegmentFile> {
         let name = file_name(number);
         let unfinished = format!("{number:06}.{UNFINISHED}");
@@ -255,14 +254,14 @@ impl Spares {
                 Ok(SegmentFile { number, name: name.into(), file })
             }
             Err((doing, e)) => {
-                // On a full disk, what is there of it had better go.
+                // Remove the partial file, since the disk may be full.
                 self.remove(&unfinished);
                 Err(LogError::io(doing, format!("{}/{name}", self.medium.place()), 0, &e))
             }
         }
     }
 
-    /// As [`make`](Self::make); errors come with what was being done.
+    /// Does the work of [`make`](Self::make). Errors name the failed step.
     fn make_as(
         &self,
         number: u32,

@@ -1,22 +1,21 @@
-//! The log as it is being written: what is known of every shard, the chain of segments, and the
-//! chunks on their way to the medium.
+//! The log's write state: per-shard state, the segment chain, and the queue of unwritten chunks.
 //!
-//! Everything that enters the log becomes a record in the newest *chunk*: the bytes of one batch,
-//! which one write will make durable. Where a chunk will lie is settled as it fills, so that its
-//! entries can be read from it before they are written; only what its records must know of their
-//! batch is filled in when it is closed.
+//! Every record goes into the newest *chunk*: the bytes of one batch, which one write makes
+//! durable. A chunk's position is fixed as it fills, so its entries can be read before they are
+//! written. Only the records' batch fields are filled in when it closes.
 //!
-//! In memory a long payload does not pass through a chunk. It is written ahead, straight to its place, and
-//! its chunk is only the record's header. Several threads may write ahead at once, without the lock. Chunks are
-//! still written in order, so a crash leaves such payloads behind the log's end, where any bytes may lie.
+//! In memory, a large payload bypasses the chunk: it is *written ahead*, directly to its final
+//! position, and its chunk holds only the record header. Several threads may do this at once,
+//! without the lock. Chunks are still written in order, so a crash leaves such payloads past the
+//! log's end, where bytes are ignored.
 //!
-//! What a crash leaves, step by step:
-//! * while a chunk is written: any of its sectors; the batch is cut whole at the next open.
-//! * while a segment is opened: the file's old header, the new one with or without its marks, or
-//!   one that is being replaced. Until header and marks are whole the segment before it is the
-//!   newest, and everything in that is durable.
-//! * a segment is used again only after a record that says so (a purge, or a newer segment's
-//!   header) is durable: no open will look for what it held.
+//! Crash behavior:
+//! * During a chunk write, any of its sectors may persist. Recovery drops the whole batch.
+//! * While a segment is opened, it may have its old header, the new one with or without marks, or
+//!   one marked as being replaced. Until header and marks are complete, the previous segment is the
+//!   newest, and it is fully durable.
+//! * A segment is reused only after the purge record or segment header that frees it is durable, so
+//!   recovery never needs its old contents.
 
 use super::error::{LogError, Result};
 
@@ -38,11 +37,11 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct Segment {
     pub seq: u32,
     pub generation: u64,
-    /// Where the checksums of its record headers begin.
+    /// Seed for its record header checksums.
     pub salt: u32,
     /// Set when the opening batch is about to be written.
     pub file: OnceLock<SegmentFile>,
-    /// What to write in place of an unknown file name.
+    /// The log's directory, for messages.
     pub place: String,
 }
 
@@ -59,11 +58,11 @@ impl Segment {
     }
 }
 
-/// A segment and how many entries of any shard still lie in it.
+/// A segment and its number of live entries, across all shards.
 struct Live {
     segment: Arc<Segment>,
     entries: u32,
-    /// What their records take.
+    /// Size of their records.
     bytes: u64,
 }
 
@@ -83,28 +82,28 @@ impl Live {
     }
 }
 
-/// A place in the chain: everything before it, in all segments.
+/// A position in the chain: segment sequence number and offset.
 pub(crate) type Position = (u32, u32);
 
-/// Bytes on their way to the medium: one batch.
+/// One batch of records waiting to be written.
 pub(crate) struct Chunk {
     pub segment: Arc<Segment>,
     /// Offset of `buf` in the segment.
     pub base: u32,
     pub buf: Vec<u8>,
-    /// Bytes behind `buf` that were written ahead.
+    /// Bytes after `buf` that were written ahead.
     ahead_bytes: u32,
     /// The entry whose payload is still being written ahead. The chunk must wait for that.
     pub filling: Option<(ShardId, LogIndex)>,
-    /// The segment's header is to be made, in front of the marks.
+    /// Set if this chunk opens a segment, whose header goes before the marks.
     opening: Option<Box<Opening>>,
-    /// Is to be durable once written; set for all where the medium is synced at once.
+    /// Sync after writing. Always set unless the log syncs lazily.
     pub sync: bool,
     pub dones: Dones,
 }
 
-/// Callbacks. A chunk is shared with readers while it is written, and callbacks are not for sharing:
-/// the mutex is never contended, it only says so.
+/// Completion callbacks. The mutex is never contended; it only makes them `Sync`, because a chunk
+/// is shared with readers while it is written.
 #[derive(Default)]
 pub(crate) struct Dones(Mutex<Vec<Done>>);
 
@@ -130,7 +129,7 @@ impl Chunk {
         self.opening.is_some()
     }
 
-    /// Bytes of a record in it, if it lies there.
+    /// Returns the record at `loc`, if it is in this chunk.
     pub(crate) fn slice(&self, loc: Loc) -> Option<&[u8]> {
         if self.segment.seq != loc.seq {
             return None;
@@ -140,7 +139,7 @@ impl Chunk {
     }
 }
 
-/// What never changes while the log is open.
+/// Settings that are fixed while the log is open.
 pub(crate) struct Fixed {
     pub uuid: [u8; 16],
     pub boot_id: [u8; 16],
@@ -155,7 +154,7 @@ pub(crate) struct State {
     pub fixed: Fixed,
     pub shards: BTreeMap<ShardId, ShardLog>,
     segments: VecDeque<Live>,
-    /// Where the next record will lie.
+    /// Position of the next record.
     head: Position,
     /// How far everything is written, and may be read from files.
     pub written: Position,
@@ -165,13 +164,13 @@ pub(crate) struct State {
     chain: u32,
     chain_end: u32,
     pub next_generation: u64,
-    /// What lies behind the head could come alive: go on in another segment.
+    /// Stale records after the head could become valid, so continue in a new segment.
     pub must_rotate: bool,
     pub queue: VecDeque<Chunk>,
     pub inflight: Option<Arc<Chunk>>,
-    /// Segments without entries, and what must be durable before they are used again.
+    /// Empty segments, each with the position that must be durable before it is reused.
     retired: VecDeque<(Position, Arc<Segment>)>,
-    /// What earlier runs left, while that need not be durable.
+    /// Data from earlier runs that may not be durable yet.
     pub inherited: Option<Arc<Inherited>>,
     /// Where it ends.
     inherited_to: Position,
@@ -181,13 +180,13 @@ pub(crate) struct State {
     pub closed: bool,
 }
 
-/// What recovery found, from which the log goes on.
+/// The recovered state from which writing continues.
 pub(crate) struct Resume {
     pub shards: BTreeMap<ShardId, ShardLog>,
     /// The chain, oldest first; `seq` counts from 0.
     pub segments: Vec<Arc<Segment>>,
     pub end: u32,
-    /// So much of the newest segment is known to be durable.
+    /// Bytes of the newest segment known to be durable.
     pub spoken_for: u32,
     pub inherited: Arc<Inherited>,
     pub chain: u32,
@@ -241,7 +240,7 @@ impl State {
         self.head
     }
 
-    /// Whether the newest segment takes the longest entry, and votes behind it.
+    /// Whether the newest segment has space for the largest entry, plus votes.
     pub(crate) fn takes_any_entry(&self) -> bool {
         let longest = layout::record_bytes(self.fixed.max_payload) as u32;
         let votes = self.fixed.segment_bytes / 32;
@@ -265,14 +264,14 @@ impl State {
         self.segments.len()
     }
 
-    /// Segments that are not for use again yet, and what the entries take that are held.
+    /// Returns the number of segments not yet reusable, and the size of the live entries.
     pub(crate) fn in_use(&self) -> (usize, u64) {
         let held_bytes = self.segments.iter().map(|live| live.bytes).sum();
         (self.segments.len() + self.retired.len(), held_bytes)
     }
 
-    /// The indices of entries of `shard`, one for each `every_bytes` and the last one, with the bytes up to each; and the
-    /// last one's name.
+    /// Returns sampled indices of `shard`, one per `every_bytes` plus the last, each with its
+    /// cumulative bytes; and the last log id.
     pub(crate) fn milestones(
         &self,
         shard: ShardId,
@@ -327,8 +326,8 @@ impl State {
         }
     }
 
-    /// Refuses a new shard when the marks of all would take more than a quarter of a segment, or leave no room for
-    /// the longest entry.
+    /// Rejects a new shard if all marks would exceed a quarter of a segment, or leave no space for
+    /// the largest entry.
     fn admit_shard(&self) -> Result<()> {
         let mark = layout::record_bytes(layout::MARK_BYTES + layout::MAX_VOTE_BYTES);
         let segment = self.fixed.segment_bytes as usize;
@@ -352,8 +351,8 @@ impl State {
         self.shards.entry(entry.shard).or_default().push(entry.log_id(), loc);
     }
 
-    /// Takes an admitted entry without its payload, and returns its place. Its header is a chunk of its own, which
-    /// waits for [`State::note_filled`].
+    /// Reserves space for an admitted entry without copying its payload, and returns its position.
+    /// Its header is a separate chunk, which waits for [`State::note_filled`].
     pub(crate) fn reserve(&mut self, entry: &Entry<'_>, payload_crc: u32) -> (Arc<Segment>, u32) {
         let len = entry.payload_len();
         self.make_room(len);
@@ -395,8 +394,8 @@ impl State {
         Ok(())
     }
 
-    /// Has the medium take what was just recorded before it is called done, whatever the kind of log:
-    /// who forgot a vote, or with whom it agrees, could make a majority that never was.
+    /// Forces a sync of the last record before it completes, for any kind of log. A node that
+    /// forgot a vote or a membership could form a false majority.
     fn sync_next(&mut self) {
         if let Some(chunk) = self.queue.back_mut() {
             chunk.sync = true;
@@ -425,16 +424,16 @@ impl State {
         Ok(())
     }
 
-    /// Forgets all that is known of a shard, as if it had never been here.
+    /// Removes all state of a shard.
     pub(crate) fn forget(&mut self, shard: ShardId) -> Result<()> {
         self.usable()?;
         let Some(log) = self.shards.get(&shard) else { return Ok(()) };
         if let Some(last) = log.last {
-            // That says from which segment on the others' entries lie.
+            // The purge record names the oldest segment that other shards still need.
             self.purge(shard, last)?;
         }
         let flags = layout::FLAG_NOTHING | layout::FLAG_FORGOTTEN;
-        // The marks of a segment opened for the record still know of the shard.
+        // If this record opens a segment, its marks still include the shard.
         self.record(shard, kind::TRUNCATE, flags, NOWHERE, &[]);
         self.sync_next();
         self.shards.remove(&shard);
@@ -447,7 +446,7 @@ impl State {
         if self.shards.get(&shard).is_some_and(|log| !log.purges(upto)) {
             return Ok(());
         }
-        // The marks of a segment opened for the record must not yet know what it says.
+        // Rotate first: a new segment's marks must not reflect this purge yet.
         self.make_room(layout::PURGE_BYTES);
         let Self { shards, segments, .. } = self;
         shards.entry(shard).or_default().purge(upto, |loc| release(segments, loc));
@@ -458,8 +457,8 @@ impl State {
         Ok(())
     }
 
-    /// Copies an entry that lies at `old` to the head, so that its segment can be used again. Does
-    /// nothing when it has gone from there meanwhile.
+    /// Copies the entry at `old` to the head, so that its segment can be reused. Does nothing if it
+    /// is no longer there.
     pub(crate) fn move_entry(
         &mut self,
         shard: ShardId,
@@ -482,7 +481,7 @@ impl State {
         Ok(())
     }
 
-    /// Entries that lie in the oldest segment, up to `budget` payload bytes but at least one; none
+    /// Returns entries in the oldest segment, up to `budget` payload bytes but at least one; none
     /// when it is also the newest, or a payload is still being written to it.
     pub(crate) fn oldest_entries(&self, budget: usize) -> Vec<(ShardId, u64, Loc)> {
         let oldest = self.segments.front().map_or(self.head.0, |live| live.segment.seq);
@@ -571,7 +570,7 @@ impl State {
         &mut self.queue[last]
     }
 
-    /// Goes on in a new segment, which opens with the state of every shard as it is now.
+    /// Starts a new segment, which opens with a mark of every shard's current state.
     fn rotate(&mut self) {
         self.must_rotate = false;
         let generation = self.next_generation;
@@ -594,7 +593,8 @@ impl State {
             put(&mut buf, Record { payload_crc: crc_of(&[&mark]), ..record }, mark.len(), &[&mark]);
         }
         if self.shards.is_empty() {
-            // An opening batch is never empty: whether it is whole tells whether the segment is.
+            // An opening batch is never empty: its completeness shows that the segment was fully
+            // opened.
             put(&mut buf, blank(generation, ShardId(0), kind::MARK, 0, NOWHERE), 0, &[]);
         }
         let place = self.fixed.place.clone();
@@ -618,14 +618,14 @@ impl State {
         self.retire();
     }
 
-    /// Generation of the oldest segment that an entry lies in.
+    /// Generation of the oldest segment with a live entry.
     fn first_held(&self) -> Option<u64> {
         let held = self.segments.iter().find(|live| live.entries > 0);
         held.map(|live| live.segment.generation)
     }
 
-    /// Takes segments without entries from the chain's old end. They may be used again once what
-    /// was queued so far is durable, for that says that they are not needed.
+    /// Retires empty segments from the front of the chain. They are reusable once everything queued
+    /// so far, which records that they are unneeded, is durable.
     fn retire(&mut self) {
         while self.segments.len() > 1 && self.segments[0].entries == 0 {
             if let Some(live) = self.segments.pop_front() {
@@ -654,8 +654,8 @@ impl State {
         }
     }
 
-    /// Attaches `done` to what was queued last. Returns it when nothing is under way, and nothing that
-    /// earlier runs left has yet to become durable.
+    /// Attaches `done` to the last queued chunk. Returns it instead if nothing is in flight and all
+    /// inherited data is durable.
     pub(crate) fn attach(&mut self, done: Done) -> Option<Done> {
         if self.queue.is_empty() {
             let is_settled = self.inherited.is_none() || self.segments.is_empty();
@@ -672,7 +672,7 @@ impl State {
         None
     }
 
-    /// Closes the oldest chunk: its batch is now known, and its records say so.
+    /// Dequeues the oldest chunk and fills in its records' batch fields.
     pub(crate) fn close_next(&mut self) -> Option<Chunk> {
         let mut chunk = self.queue.pop_front()?;
         let (end, seq) = (chunk.end(), chunk.segment.seq);
@@ -715,7 +715,7 @@ impl State {
         }
     }
 
-    /// Notes that what earlier runs left is durable.
+    /// Records that the data from earlier runs is durable.
     pub(crate) fn took_over(&mut self, spares: &Spares) {
         if self.inherited.take().is_some() {
             self.synced(self.inherited_to, spares);
@@ -730,7 +730,7 @@ impl State {
         }
     }
 
-    /// Ends the log: nothing that is queued will be written. Returns who is to be told.
+    /// Poisons the log and discards the queue. Returns the callbacks to notify.
     pub(crate) fn fail(&mut self, e: &LogError) -> Vec<Done> {
         self.poison.get_or_insert_with(|| e.clone());
         (self.inflight, self.inherited) = (None, None);
@@ -750,14 +750,14 @@ fn live(segments: &mut VecDeque<Live>, loc: Loc) -> Option<&mut Live> {
     segments.get_mut(loc.seq.checked_sub(front)? as usize)
 }
 
-/// An entry at `loc` is no longer there.
+/// Removes the entry at `loc` from its segment's counts.
 fn release(segments: &mut VecDeque<Live>, loc: Loc) {
     if let Some(live) = live(segments, loc) {
         live.release(loc);
     }
 }
 
-/// A record that knows nothing of its batch and payload.
+/// A record header with empty batch and payload fields.
 fn blank(generation: u64, shard: ShardId, kind: u8, flags: u8, id: LogId) -> Record {
     Record {
         crc: 0,
@@ -792,7 +792,7 @@ fn put(buf: &mut Vec<u8>, record: Record, len: usize, payload: &[&[u8]]) {
     buf.resize(buf.len().next_multiple_of(layout::ALIGN), 0);
 }
 
-/// Writes the payload of the record at `offset`, and the zeros behind it.
+/// Writes the payload and padding of the record at `offset`.
 pub(crate) fn write_ahead(segment: &Segment, offset: u32, payload: &[&[u8]]) -> Result<()> {
     let file = segment.log_file()?;
     let failed = |e: io::Error| LogError::io("writing", segment.path(), offset.into(), &e);
@@ -834,7 +834,7 @@ fn open_segment(chunk: &Chunk, opening: &Opening, spares: &Spares) -> Result<()>
     let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(&chunk.buf[layout::HEADER_BYTES..]);
     let log_file = Arc::clone(&file.file);
-    // Nobody else sets it: a segment is opened once.
+    // Cannot fail: a segment is opened only once.
     let _ = chunk.segment.file.set(file);
     let failed = |doing| move |e: io::Error| io_error(doing, chunk, &e);
     log_file.replace_front(&bytes).map_err(failed("opening segment"))

@@ -19,7 +19,7 @@ fn assert_found(view: View<'_>, db: Db, model: &Model, upto_ms: u64) {
     let first_ms = model.values().flatten().min().map(|ms| ms / 64);
     assert_eq!(view.first_deadline_ms(db).unwrap().map(|ms| ms / 64), first_ms);
 
-    // A search that is ended again and again misses none.
+    // A search that is repeatedly stopped and resumed misses no key.
     let (mut seen, mut next) = (std::collections::BTreeSet::new(), Some(0));
     while let Some(cursor) = next {
         let mut count = 0;

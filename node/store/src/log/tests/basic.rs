@@ -1,4 +1,4 @@
-//! What each call does, on real files.
+//! Tests each call on real files.
 
 use crate::log::*;
 use std::sync::mpsc;
@@ -14,7 +14,7 @@ pub(super) fn entry<'a>(term: u64, index: u64, payload: &'a [&'a [u8]]) -> Entry
     Entry { shard: SHARD, term, index, kind: EntryKind::Normal, payload, crc: None }
 }
 
-/// A directory that goes with the test.
+/// A temporary directory, removed on drop.
 pub(super) struct Dir(pub(super) PathBuf);
 
 impl Dir {
@@ -192,7 +192,7 @@ fn segments_are_used_again() {
     }
 }
 
-/// What a segment's header says of its features must be true of all records in it.
+/// A segment header's features must apply to all its records.
 #[test]
 fn nothing_is_added_to_a_segment_of_a_build_with_other_features() {
     use crate::layout::log::header;
@@ -315,7 +315,7 @@ fn a_shard_that_never_purges_does_not_pin_segments() {
     }
 }
 
-/// A backup tool may have made holes of the zeros.
+/// A backup tool may have made the files sparse.
 #[test]
 fn a_copy_with_holes_gets_its_space_back() {
     use std::os::unix::fs::MetadataExt;
@@ -337,8 +337,8 @@ fn a_copy_with_holes_gets_its_space_back() {
     assert!(found.blocks() * 512 >= found.len());
 }
 
-/// Shards append, read back what is still on its way, and purge, all at once, while segments are
-/// filled and used again beneath them.
+/// Shards concurrently append, read unwritten entries and purge, while segments fill and are
+/// recycled.
 #[test]
 fn shards_share_the_log_from_many_threads() {
     for (dir, kind) in dirs("threads") {

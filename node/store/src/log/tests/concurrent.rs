@@ -1,4 +1,4 @@
-//! Callers that write by themselves, several at once.
+//! Concurrent callers that write inline.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -14,7 +14,7 @@ fn options(dir: &Dir, kind: LogKind) -> LogOptions {
     LogOptions { segment_bytes: 64 << 10, ..LogOptions::new(&dir.0, kind) }
 }
 
-/// A medium or a file whose long writes wait until they are told their outcome.
+/// A medium or file whose large writes block until the test supplies their result.
 struct Gated<T>(T, Sender<Sender<io::Result<()>>>);
 
 impl LogMedium for Gated<DirMedium> {

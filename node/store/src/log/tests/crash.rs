@@ -1,4 +1,4 @@
-//! A fixed script with everything in it, crashed at every persist point; and a disk that fails.
+//! Crashes a fixed script of all operations at every persist point, and injects disk failures.
 
 use super::basic::id;
 use super::model::{Model, Rig, open, run_without};
@@ -25,8 +25,8 @@ fn append(rig: &mut Rig, shard: ShardId, term: u64, indices: Range<u64>, len: us
     rig.append(&entries);
 }
 
-/// Appends, votes, truncations and purges, alone and sharing a write; segment after segment, the
-/// first ones used again; a shard that pins one, and is moved.
+/// Covers appends, votes, truncations and purges, alone and batched; segment rotation and reuse;
+/// and relocation of a shard that pins a segment.
 fn script(rig: &mut Rig) {
     append(rig, B, 1, 1..4, 50);
     rig.vote(A, b"one");
@@ -64,9 +64,9 @@ fn run_to(kind: LogKind, point: usize) -> (Rig, usize) {
     (rig, points)
 }
 
-/// Images of a crash at every persist point of append, vote, truncate, purge and segment change, torn between
-/// sectors as files are and between words as memory is, on a disk that syncs no more than it is asked to and
-/// forgets what it failed to sync.
+/// Checks crash images at every persist point of append, vote, truncate, purge and rotation. Writes
+/// tear between sectors for files and between words for memory. The disk syncs only what is
+/// requested, and loses data whose sync failed.
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
@@ -91,7 +91,7 @@ fn every_persist_point_recovers_what_was_acknowledged() {
     }
 }
 
-/// After a crash the log takes entries, and what the crash left behind them stays dead.
+/// After a crash the log accepts entries, and stale records after them stay invalid.
 fn goes_on(mut rig: Rig, kind: LogKind) -> std::result::Result<(), String> {
     let last = rig.log.last(A).map_or(0, |id| id.index.0);
     append(&mut rig, A, 99, last + 1..last + 3, 20);
@@ -215,7 +215,7 @@ fn shards_beyond_what_marks_can_hold_are_refused() {
     assert!(matches!(log.append_now(&fourth), Err(LogError::TooLarge { .. })));
 }
 
-/// Every line of the log that syncs must be missed when it does not.
+/// Mutation test: skipping any sync call site in the log must cause a failure.
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
@@ -233,8 +233,8 @@ fn each_line_that_syncs_is_needed() {
         rig.settle();
         callers.extend(left.callers());
     }
-    // A batch, a segment opened and the one before it, a new file and its name, every second; what
-    // was left, its files and their names.
+    // Expected sites: a batch, a new segment and its predecessor, a new file and its name, the
+    // periodic sync, and the inherited tail, files and directory.
     assert!(callers.len() >= 9, "{callers:?}");
     for caller in callers {
         let of_a_copy = (0..20).find_map(|seed| {
@@ -267,8 +267,8 @@ fn what_was_waited_for_is_durable() {
     log.wait_durable(super::basic::SHARD, LogIndex(9)).expect("not held");
 }
 
-/// A log that was copied and never synced: once something was acknowledged on top of it, a loss of power
-/// leaves all of it. The syncs that `ignored` asks for do nothing.
+/// Once a write is acknowledged on a copied, never-synced log, all of the log survives a power
+/// loss. Syncs from the call site `ignored` are skipped.
 fn of_a_copy(seed: u64, ignored: &str) -> std::result::Result<(), String> {
     for kind in [LogKind::File, LogKind::FileEverySec] {
         let (rig, _) = run_to(kind, usize::MAX);
@@ -283,7 +283,7 @@ fn of_a_copy(seed: u64, ignored: &str) -> std::result::Result<(), String> {
     Ok(())
 }
 
-/// Killed, copied, started again under another durability.
+/// The log is killed, copied, and reopened with another durability setting.
 // Promise: consistency.md#durability
 #[test]
 fn copies_and_what_could_not_be_synced_become_durable() {
@@ -318,7 +318,7 @@ fn unsynced(kind: LogKind, failing: bool) -> (CrashDisk, Vec<Model>) {
     (rig.disk.stash_now().whole(), allowed.collect())
 }
 
-/// What could not be synced is made durable by the next run even if that writes nothing new.
+/// Data whose sync failed is made durable by the next run, even if that writes nothing new.
 fn after_a_failure(seed: u64, ignored: &str) -> std::result::Result<(), String> {
     for kind in [LogKind::File, LogKind::Dax] {
         let (left, allowed) = unsynced(kind, true);
@@ -331,8 +331,8 @@ fn after_a_failure(seed: u64, ignored: &str) -> std::result::Result<(), String> 
     Ok(())
 }
 
-/// Killed before it had synced, or when it could not, started again, and one write acknowledged: that
-/// one is there after a loss of power, and all that it follows.
+/// After a kill with a missing or failed sync, a restart and one acknowledged write, that write and
+/// all earlier ones survive a power loss.
 #[test]
 fn what_was_read_back_is_made_durable_before_anything_follows_it() {
     let kinds = [LogKind::File, LogKind::FileEverySec];
@@ -343,7 +343,7 @@ fn what_was_read_back_is_made_durable_before_anything_follows_it() {
                 let (left, allowed) = unsynced(first, failing);
                 let mut rig = Rig::take_over(left, then, &allowed).expect("opens");
                 assert_eq!(rig.now(), allowed[1], "{what}");
-                // Neither has more than been looked at.
+                // So far the log has only been read.
                 let looked_at = rig.disk.stash_now().image(&mut Rng(seed), None);
                 Rig::open(looked_at, then, &states_between(&allowed)).expect("opens");
                 rig.vote(B, b"acknowledged");
@@ -356,7 +356,7 @@ fn what_was_read_back_is_made_durable_before_anything_follows_it() {
     }
 }
 
-/// Those between two that differ in some entries of one shard.
+/// Returns the intermediate states between two that differ in one shard's entries.
 fn states_between(ends: &[Model]) -> Vec<Model> {
     let (first, last) = (&ends[0][&A], &ends[1][&A]);
     let lasts = first.entries.len()..=last.entries.len();
@@ -369,7 +369,7 @@ fn states_between(ends: &[Model]) -> Vec<Model> {
     cut.collect()
 }
 
-/// The kernel may let go of pages that it could not write: what they held is gone then.
+/// The kernel may evict pages that it failed to write, losing their contents.
 #[test]
 fn what_is_gone_before_it_could_be_written_again_is_no_silent_loss() {
     let (left, _) = unsynced(LogKind::File, true);
@@ -382,7 +382,7 @@ fn what_is_gone_before_it_could_be_written_again_is_no_silent_loss() {
     assert!(matches!(told, Err(LogError::Damaged { .. })), "{told:?}");
 }
 
-/// The other members of a group count on what one says that it has.
+/// Other Raft members rely on the entries that a node acknowledges.
 #[test]
 fn what_was_read_back_is_not_taken_over_before_it_is_durable_nor_when_it_cannot_be() {
     for (kind, fails) in

@@ -1,5 +1,5 @@
-//! Bytes changed behind the log's back: an error that names file and offset, or, in the last batch,
-//! a cut.
+//! Corruption must produce an error with file and offset, except in the last batch, which is
+//! dropped.
 
 use super::basic::id;
 use super::model::{Model, Rig, SHARDS, open};
@@ -59,7 +59,7 @@ fn sample() -> Sample {
         live,
         last_batch: last_batch as usize,
     };
-    // Where a segment ends stands in the header of the one after it.
+    // A segment's end is stored in the next segment's header.
     for i in 1..sample.live.len() {
         let name = sample.live[i].0.clone();
         let mut end = 0;
@@ -99,7 +99,7 @@ fn any_bit_before_the_last_batch_is_an_error_that_says_where() {
             match &error {
                 LogError::Damaged { file, offset, .. } => {
                     assert_eq!(file, &format!("disk/{name}"), "byte {at}: {error}");
-                    // A record is named by its beginning, a header by where its checksum is.
+                    // Errors give a record's start, or a header's checksum offset.
                     let header = layout::HEADER_BYTES;
                     let near = if at < header { header } else { at };
                     assert!(*offset as usize <= near, "byte {at}: {error}");
@@ -136,7 +136,7 @@ fn bits_that_mean_nothing_change_nothing() {
     let sample = sample();
     for (name, len) in sample.stash.whole().files() {
         let live = sample.live.iter().find(|(n, _)| *n == name);
-        // Of a file that is not in use only the header counts: it might be the newest.
+        // In an unused file only the header matters, since it might be the newest.
         let end = live.map_or(layout::HEADER_BYTES, |(_, end)| *end);
         for at in (end..len).step_by(5) {
             let (model, _) = reopen(flipped(&sample, &name, at, at % 8)).expect("opens");
@@ -199,7 +199,7 @@ fn zeroed_swapped_and_foreign_files_are_errors() {
     assert!(matches!(reopen(disk), Err(LogError::Foreign { .. })), "of another log");
 }
 
-/// A record that is sound by itself, but follows another one than the one before it.
+/// A valid record whose previous-record checksum does not match.
 #[test]
 fn a_broken_chain_is_seen() {
     let sample = sample();
@@ -222,8 +222,8 @@ fn a_broken_chain_is_seen() {
     assert!(matches!(unchain(sample.last_batch - 360), Err(LogError::Damaged { .. })));
 }
 
-/// Two batches in the page cache, of which a crash took the first only. When the same entry is
-/// appended again, the old second one would follow it without a seam.
+/// A crash loses only the first of two batches in the page cache. If the same entry is appended
+/// again, the stale second batch would chain onto it.
 #[test]
 fn what_lies_behind_a_cut_never_comes_back() {
     let kind = LogKind::FileEverySec;
@@ -249,7 +249,7 @@ fn what_lies_behind_a_cut_never_comes_back() {
     Rig::open(rig.disk.stash_now().whole(), kind, &want).expect("the third stays dead");
 }
 
-/// The entries of a damaged log that go on from `from`.
+/// Salvages the entries after `from`.
 fn salvaged(disk: &CrashDisk, from: u64) -> Salvage {
     let medium = disk.medium(LogKind::File);
     Salvage::read(&medium, ShardId(1), id(1, from)).expect("it can be read")
@@ -276,7 +276,7 @@ fn all_is_kept_that_follows_without_a_gap() {
                 None => assert_eq!(last, newest, "only what fills up a record is wrong"),
             }
             if last < newest {
-                // One entry is gone, and those behind it are of no use without it.
+                // One entry is lost, which makes the later ones unusable.
                 assert_eq!(salvaged(&disk, last + 1).last(), id(1, newest), "byte {at} of {name}");
                 cut_short += 1;
             }

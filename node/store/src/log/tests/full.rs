@@ -1,4 +1,4 @@
-//! A disk without room for another segment.
+//! A disk with no space for another segment.
 
 use super::basic::{Dir, SHARD, entry, id, wait};
 use crate::log::medium::{Access, DirMedium, LogFile};
@@ -6,7 +6,7 @@ use crate::log::*;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A directory on a disk that is full once it is said to be.
+/// A directory whose disk can be marked as full.
 struct Disk {
     dir: DirMedium,
     is_full: AtomicBool,
@@ -64,7 +64,7 @@ fn a_log_says_that_the_disk_is_full_while_it_can_still_be_written_and_goes_on_wh
     log.start("maker", |inner| inner.spares.run()).expect("a thread");
     let mut next = 0;
     let mut append = |log: &Log| {
-        // Slower than a file is made, or refused.
+        // Append more slowly than file creation succeeds or fails.
         std::thread::sleep(Duration::from_millis(1));
         next += 1;
         log.append_now(&[entry(1, next, &[&[7; 1000]])]).expect("there is room for it");
@@ -84,11 +84,11 @@ fn a_log_says_that_the_disk_is_full_while_it_can_still_be_written_and_goes_on_wh
         }
     };
     assert!(refusal.to_string().contains("free space"), "{refusal}");
-    // What has begun, and votes, find room.
+    // In-flight writes and votes still fit.
     (0..20).for_each(|_| last = append(&log));
     wait(|done| log.save_vote(SHARD, b"vote", done)).expect("a vote is kept");
 
-    // A purge gives segments back; without one, room on the disk does.
+    // Either a purge or free disk space makes segments available again.
     log.purge(SHARD, id(1, last)).expect("purges");
     assert!(eventually(|| log.refusal().is_none()), "segments that are free again are used");
     while log.refusal().is_none() {

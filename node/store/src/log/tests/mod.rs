@@ -1,6 +1,5 @@
-//! Tests of the log: by rows in [`basic`], against a model with crashes in [`model`], at every
-//! persist point in [`crash`], with a pool beside it in [`pair`], with flipped bits in [`damage`], on a
-//! disk that is [`full`], with [`concurrent`] callers.
+//! Log tests: the API, a model with crashes, a crash at every persist point, a log with its pool,
+//! corruption, a full disk, and concurrent callers.
 
 #[path = "../../../tests/store/crash/content.rs"]
 mod content;

@@ -1,4 +1,4 @@
-//! Random work on the log with reopens and crashes among it, judged by a plain model.
+//! Random log operations with reopens and crashes, checked against a simple model.
 //!
 //! `CAIRN_SEED=n` runs one seed, `CAIRN_SEEDS=n` that many.
 
@@ -6,7 +6,7 @@ use crate::log::crash_disk::{CrashDisk, Rng, Stash, Sync, Unit};
 use crate::log::*;
 use cairn_protocol::seeds::seeds;
 
-/// What a shard's log must be.
+/// The expected state of a shard's log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ShardModel {
     pub vote: Option<Vec<u8>>,
@@ -38,7 +38,7 @@ impl ShardModel {
     }
 }
 
-/// What a log says, in the model's terms.
+/// Reads a log into a model.
 pub fn model_of(log: &Log, shards: impl Iterator<Item = ShardId>) -> Result<Model> {
     let mut model = Model::new();
     for shard in shards {
@@ -106,8 +106,8 @@ impl Rig {
         Ok(Self { disk, log, kind, history: vec![model] })
     }
 
-    /// Opens what a process that was killed has left: what that read last need not be durable yet, so
-    /// a loss of power may still take it back to any of `allowed` before.
+    /// Opens the disk of a killed process. The recovered state may not be durable yet, so a power
+    /// loss may still revert it to any earlier state in `allowed`.
     pub fn take_over(
         disk: CrashDisk,
         kind: LogKind,
@@ -198,7 +198,7 @@ impl Rig {
         }
     }
 
-    /// What a crash at `stash` may leave of the log.
+    /// The states that a crash at `stash` may leave.
     pub fn allowed(&self, stash: &Stash) -> &[Model] {
         &self.history[stash.progress.acknowledged..=stash.progress.submitted]
     }
@@ -290,12 +290,12 @@ impl Rig {
     }
 }
 
-/// Lives of a log, each ended by a crash, a kill or an orderly end, from one seed.
+/// Runs a seeded series of process lifetimes, each ended by a crash, a kill or a clean shutdown.
 pub fn run(seed: u64, ignored: Option<Sync>) -> std::result::Result<(), String> {
     lives(seed, ignored, |_| {})
 }
 
-/// The same while the syncs that one line of code asks for do nothing.
+/// Like [`run`], but skips the syncs from one call site.
 pub fn run_without(seed: u64, caller: &str) -> std::result::Result<(), String> {
     lives(seed, None, |disk| disk.ask_callers(Some(caller.to_owned())))
 }
@@ -307,7 +307,7 @@ fn lives(
 ) -> std::result::Result<(), String> {
     let mut rng = Rng(seed);
     let unit = [Unit::Sector, Unit::Word][rng.below(2) as usize];
-    // What one run left another may go on with under other options.
+    // Each run may reopen the log with different options.
     let kind = |rng: &mut Rng| match (unit, rng.one_in(2)) {
         (Unit::Sector, true) => LogKind::File,
         (Unit::Sector, false) => LogKind::FileEverySec,
@@ -342,7 +342,7 @@ fn lives(
             rig = Rig::take_over(killed, kind(&mut rng), &allowed)?;
             continue;
         }
-        // Whatever images there are, the next life begins with the last of them.
+        // The next lifetime starts from the last image.
         let mut next = None;
         for _ in 0..3 {
             let image = stash.image(&mut rng, ignored);
@@ -354,7 +354,7 @@ fn lives(
     Ok(())
 }
 
-/// Runs a seed, and turns a panic into words.
+/// Runs a seed, converting a panic into an error.
 pub fn outcome(seed: u64, ignored: Option<Sync>) -> std::result::Result<(), String> {
     let run = std::panic::catch_unwind(|| run(seed, ignored));
     run.unwrap_or_else(|_| Err("panicked".to_owned()))
@@ -371,7 +371,7 @@ fn random_lives_match_the_model() {
     }
 }
 
-/// Each of these is needed: some seed must go red without it.
+/// Mutation test: skipping any kind of sync must fail some seed.
 #[test]
 #[ignore = "slow"]
 fn taking_a_sync_out_is_caught() {

@@ -1,5 +1,5 @@
-//! A pool and its log, each on a medium that crashes, both at the same moment: what comes back is
-//! the state after the last entry of the log, and that is no earlier than the last one acknowledged.
+//! Crashes a pool and its log at the same moment. Recovery must yield the state after the log's
+//! last entry, which is no earlier than the last acknowledged one.
 
 use super::content::{History, history};
 use super::model::open;
@@ -17,7 +17,7 @@ const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
 const SHARD: ShardId = ShardId(0);
 
-/// What an entry does: its payload is a number that everything is drawn from.
+/// Applies an entry, whose payload seeds a random operation.
 fn apply(store: &mut Store, index: u64, payload: &[u8]) -> crate::Result<()> {
     let seed = payload.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     let rng = &mut Rng(seed);
@@ -48,7 +48,7 @@ fn apply(store: &mut Store, index: u64, payload: &[u8]) -> crate::Result<()> {
 
 type Result<T, E = String> = std::result::Result<T, E>;
 
-/// A run of entries with commits among them, and the state after each.
+/// A recorded run of entries and checkpoints, with the state after each entry.
 struct Tale {
     trace: Trace,
     stashes: Vec<Stash>,
@@ -109,7 +109,7 @@ impl Pair {
         self.states.push(history(&self.store).expect("reads"));
     }
 
-    /// Commits what was applied, with more coming in meanwhile, and purges the log behind it.
+    /// Checkpoints while more entries arrive, then purges the log.
     fn commit(&mut self, meanwhile: &[u64], purge: fn(&Published) -> (Term, LogIndex)) {
         let Some(sealed) = self.store.seal() else { return };
         meanwhile.iter().for_each(|seed| self.propose(*seed));
@@ -137,7 +137,7 @@ fn tale(seed: u64, purge: fn(&Published) -> (Term, LogIndex)) -> Tale {
 }
 
 impl Tale {
-    /// Judges images of every moment of it; returns how many, and the first that is wrong.
+    /// Checks crash images at every point. Returns their number and the first failure.
     fn judge(&self, granularity: Granularity, rng: &mut Rng) -> (u64, Option<String>) {
         let mut replay = Replay::new(&self.trace, granularity, None);
         let (mut at, mut images, mut fences) = (0, 0, 0);
@@ -151,7 +151,7 @@ impl Tale {
                 let pool = image(&replay, rng);
                 let stash = &self.stashes[at];
                 images += 1;
-                // A commit has two fences.
+                // A checkpoint has two fences.
                 let quiet = fences % 2 == 0 && replay.dirty().is_empty();
                 let allowed = stash.progress.acknowledged..=stash.progress.submitted;
                 let log = stash.image(rng, None);
@@ -170,8 +170,8 @@ impl Tale {
         (images, None)
     }
 
-    /// The same with the newer superblock damaged: what it covers is in the log. Only in the midst of
-    /// the next commit may that be too much; and then it is an error.
+    /// Checks recovery with the newer superblock corrupted; the log still has its entries. It may
+    /// fail only during the next checkpoint, and must then report an error.
     fn damaged(
         &self,
         mut pool: Pages,
@@ -195,7 +195,7 @@ impl Tale {
     }
 }
 
-/// Nothing, all, or some of what is not durable.
+/// Builds an image with none, all or some of the unsynced writes.
 fn image(replay: &Replay<'_>, rng: &mut Rng) -> Pages {
     let (mut image, _) = replay.durable();
     let odds = rng.below(3);
