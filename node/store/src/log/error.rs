@@ -30,7 +30,7 @@ pub enum LogError {
         file: String,
         /// Where in the file, in bytes.
         offset: u64,
-        /// What is wrong with it.
+        /// Description of the corruption.
         what: String,
     },
     /// The log was written by a newer build.
@@ -58,7 +58,7 @@ pub enum LogError {
     },
     /// A payload, a vote or the set of shards is larger than a segment can take.
     TooLarge {
-        /// What is too large.
+        /// The item that is too large.
         what: &'static str,
         /// How large it is, in bytes.
         len_bytes: u64,

@@ -1,4 +1,4 @@
-//! What the kernel holds of a file in memory.
+//! Page cache residency of a file.
 
 use super::calls::uninterrupted;
 use super::map::{Map, Sharing};
@@ -6,14 +6,14 @@ use crate::layout::pool::PAGE;
 use std::fs::File;
 use std::io;
 
-/// Has the first page of `file` lie in the page cache, and stay there when this process has ended. On file systems
-/// that keep what is written in a cache of their own (ZFS) only what is mapped lies there. Kernels before 5.14 do
-/// nothing.
+/// Loads the first page of `file` into the page cache, where it outlives this process. On file
+/// systems with their own cache (ZFS), only mapped pages are there. Does nothing on kernels before
+/// 5.14.
 ///
 /// # Errors
 /// The file is empty, or cannot be mapped.
 pub fn hold_in_cache(file: &File) -> io::Result<()> {
-    // Unlike a load it ends nobody whose disk fails.
+    // Unlike a load, this does not raise SIGBUS on a disk error.
     first_page(file)?.advise(0, PAGE, libc::MADV_POPULATE_READ);
     Ok(())
 }
@@ -27,9 +27,9 @@ fn first_page(file: &File) -> io::Result<Map> {
     Ok(map)
 }
 
-/// Whether the first page of `file` lies in the page cache. It is not read for that: it lies there
-/// because somebody has read or written it since the machine was started. The file must be open for writing: of
-/// others' the kernel says so of all.
+/// Whether the first page of `file` is in the page cache. This does not read it, so true means that
+/// it was accessed since boot. The file must be open for writing; otherwise the kernel reports all
+/// pages as cached.
 ///
 /// # Errors
 /// The file is empty, or cannot be mapped.
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
     use std::os::fd::AsRawFd;
 
-    /// Written past the page cache, as on file systems that have a cache of their own.
+    /// Bypasses the page cache, as on file systems with their own cache.
     #[cairn_needs::needs(direct_io)]
     #[test]
     fn what_was_written_elsewhere_is_cached_once_it_is_held() {

@@ -1,7 +1,6 @@
-//! System calls that a signal may end before their work is done. A debugger, a profiler, or a machine that is
-//! stopped and goes on (SIGSTOP, SIGCONT) interrupts them even where nobody handles a signal. Nothing is wrong then,
-//! so they are made again. What std calls again by itself (open, sync, the whole of a read or write) needs none
-//! of this.
+//! System calls that retry on `EINTR`. A debugger, a profiler or SIGSTOP and SIGCONT can interrupt
+//! them even without a signal handler. Calls that std already retries (open, sync, exact reads and
+//! writes) do not need this.
 
 use crate::layout::pool::PAGE;
 use std::fs::{File, TryLockError};
@@ -11,10 +10,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// How often one page is asked for in vain, before whoever holds a lock meanwhile lets others go on.
+/// Interrupted attempts for one page before giving up, since the caller may hold a lock.
 const TRIES_A_PAGE: u32 = 1000;
 
-/// Makes a system call until no signal interrupts it.
+/// Retries a system call while it is interrupted.
 ///
 /// # Errors
 /// Any I/O error; never [`ErrorKind::Interrupted`].
@@ -27,10 +26,10 @@ pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T
     }
 }
 
-/// [`File::try_lock`], which file systems over a network may have to wait for.
+/// [`File::try_lock`] with retries, since it may block on network file systems.
 ///
 /// # Errors
-/// As there.
+/// As [`File::try_lock`].
 pub fn try_lock(file: &File) -> Result<(), TryLockError> {
     let answer = uninterrupted(|| match file.try_lock() {
         Err(TryLockError::Error(e)) => Err(e),
@@ -39,7 +38,7 @@ pub fn try_lock(file: &File) -> Result<(), TryLockError> {
     answer.map_err(TryLockError::Error)?
 }
 
-/// Whether there is something at `path`. [`Path::exists`] says no when it cannot be told.
+/// Whether `path` exists. Unlike [`Path::exists`], reports errors.
 ///
 /// # Errors
 /// Any I/O error.
@@ -47,12 +46,12 @@ pub(crate) fn exists(path: &Path) -> io::Result<bool> {
     uninterrupted(|| path.try_exists())
 }
 
-/// Gives a range of a mapped file its space, whose length stays: a store into a hole that finds
-/// none would end the process. A file system that cannot reserve space, such as NFS, is only asked
-/// whether it has enough.
+/// Allocates space for a range of a mapped file without changing its length: a store into a hole on
+/// a full file system would kill the process. Where allocation is unsupported, as on NFS, only
+/// checks the free space.
 ///
 /// # Errors
-/// Any I/O error. [`ErrorKind::Interrupted`] only where signals never let it do anything.
+/// Any I/O error; [`ErrorKind::Interrupted`] only if signals prevent all progress.
 pub fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let reserved = in_pieces(offset, len, |offset, len| {
         // SAFETY: a plain system call on an owned descriptor.
@@ -92,8 +91,8 @@ fn check_free_space(file: &File, offset: u64, len: u64) -> io::Result<()> {
     }
 }
 
-/// Does `part` for a range, all at once if it can be. On tmpfs a signal has older kernels undo what they have done of
-/// it. So after each a piece half as long is tried: between two signals there is time for one.
+/// Runs `part` over a range, in one call if possible. On tmpfs, older kernels undo an interrupted
+/// call, so each retry halves the chunk size until a chunk fits between two signals.
 fn in_pieces(
     offset: u64,
     len: u64,
@@ -134,8 +133,8 @@ mod tests {
         assert_eq!((failed.expect_err("it failed").raw_os_error(), calls), (Some(libc::EIO), 1));
     }
 
-    /// A medium like tmpfs of older kernels: a signal comes after every so many pages, and what was not finished is
-    /// undone.
+    /// Simulates tmpfs on older kernels: a signal arrives every few pages and undoes the unfinished
+    /// call.
     // Promise: failures.md#slow-disks-commands-and-networks
     #[test]
     fn space_is_had_however_often_signals_come() {

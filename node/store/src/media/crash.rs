@@ -1,4 +1,4 @@
-//! A heap that remembers what is durable, and yields the images a crash may leave.
+//! An in-memory medium that tracks durability and generates crash images.
 //!
 //! At every flush and fence it can be asked for an image: the durable bytes, plus a random choice
 //! of the units (cache lines or pages) that differ from them now. A processor or kernel may have
@@ -29,11 +29,11 @@ impl Granularity {
     }
 }
 
-/// What a crash left: the bytes of the pool file.
+/// The pool file's contents after a crash.
 pub struct Image {
     /// Which persist point it was taken at, counted from 0.
     pub point: u64,
-    /// What stood there: "flush", "fence" or "shrink".
+    /// The operation at that point: "flush", "fence" or "shrink".
     pub at: &'static str,
     /// The bytes.
     pub bytes: Vec<u8>,
@@ -52,7 +52,7 @@ struct State {
     drop_flush: Option<u64>,
     fences: u64,
     flushes: u64,
-    /// Behind so many fences none of what the writer asks for is heard.
+    /// After this many fences, all flushes and fences are ignored.
     dead_behind: u64,
     recorder: Option<Recorder>,
     cut_off: Option<CutOff>,
@@ -64,27 +64,27 @@ impl State {
     }
 }
 
-/// What was durable behind the place where the medium was cut. A crash may leave it until the first
-/// fence after the medium has grown again.
+/// Durable bytes past a truncation point. A crash may restore them until the first fence after the
+/// medium regrows.
 struct CutOff {
     at: usize,
     bytes: Vec<u8>,
     has_grown: bool,
 }
 
-/// Notes what is done to the medium.
+/// Records operations on the medium.
 struct Recorder {
     trace: Trace,
-    /// The bytes as they were when they were last looked at.
+    /// The contents at the last comparison.
     seen: Vec<u8>,
     site: Site,
-    /// Every so many flushes all of the bytes are compared, not only those that are flushed.
+    /// Interval, in flushes, at which all bytes are compared instead of only the flushed range.
     stride: u64,
     flushes: u64,
 }
 
 impl Recorder {
-    /// Notes what has changed in `range` since it was last looked at.
+    /// Records the changes in `range` since the last comparison.
     fn look(&mut self, now: &[u8], range: std::ops::Range<usize>) {
         if self.seen.len() < now.len() {
             self.seen.resize(now.len(), 0);
@@ -132,7 +132,7 @@ pub struct CrashMedia {
     heap: HeapMedia,
     granularity: Granularity,
     state: Mutex<State>,
-    /// Told of each persist point.
+    /// Called at each persist point.
     watcher: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -142,7 +142,7 @@ impl CrashMedia {
         CrashMedia::over(HeapMedia::new(capacity_bytes), granularity, seed)
     }
 
-    /// A medium that starts from what a crash left.
+    /// Creates a medium from a crash image.
     pub fn from_image(
         bytes: &[u8],
         capacity_bytes: u64,
@@ -155,7 +155,7 @@ impl CrashMedia {
         media
     }
 
-    /// A medium that starts from what a crash left.
+    /// Creates a medium from a sparse crash image.
     pub fn from_pages(
         pages: &Pages,
         capacity_bytes: u64,
@@ -168,9 +168,9 @@ impl CrashMedia {
         media
     }
 
-    /// Records what is done from now on; what is there now counts as durable. Every `stride`
-    /// flushes all bytes are compared with what they were, and at all others those flushed: with 1
-    /// each store is known from the flush on that follows it.
+    /// Starts recording a trace; the current contents count as durable. Every `stride` flushes all
+    /// bytes are compared, and otherwise only the flushed range. With 1, each store is recorded at
+    /// the next flush.
     pub fn record(&self, stride: u64) {
         let now = self.current();
         let trace = Trace { start: Pages::of(now), events: Vec::new() };
@@ -178,7 +178,7 @@ impl CrashMedia {
         self.lock().recorder = Some(Recorder { trace, seen, site, stride, flushes: 0 });
     }
 
-    /// Notes in the record that a crash may from now on leave the states from `first` to `last`.
+    /// Marks in the trace that a crash may now recover any state from `first` to `last`.
     pub fn mark(&self, first: usize, last: usize) {
         if let Some(recorder) = &mut self.lock().recorder {
             let now = self.current();
@@ -187,7 +187,7 @@ impl CrashMedia {
         }
     }
 
-    /// Ends the record and returns it.
+    /// Stops recording and returns the trace.
     pub fn recorded(&self) -> Trace {
         self.lock().recorder.take().map(|recorder| recorder.trace).unwrap_or_default()
     }
@@ -215,17 +215,17 @@ impl CrashMedia {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Calls `hook` with `images_a_point` images at every flush, fence and cut from now on.
+    /// Calls `hook` with `images_a_point` images at every flush, fence and truncation from now on.
     pub fn on_persist(&self, images_a_point: u32, hook: Hook) {
         let mut state = self.lock();
         state.hook = Some(hook);
         state.images_a_point = images_a_point;
     }
 
-    /// Calls `watcher` at every flush, fence and cut from now on, before it takes effect; it may ask
-    /// for an image. To be set once.
+    /// Calls `watcher` at every flush, fence and truncation from now on, before it takes effect; it
+    /// may ask for an image. To be set once.
     pub fn on_point(&self, watcher: impl Fn() + Send + Sync + 'static) {
-        // A second one would be a mistake of the test's; the first one stays.
+        // A second watcher is a bug in the test; keep the first.
         let _ = self.watcher.set(Box::new(watcher));
     }
 
@@ -240,8 +240,8 @@ impl CrashMedia {
         self.lock().hook = None;
     }
 
-    /// Makes one of every two fences from now on do nothing, the first or the second (0 or 1: a
-    /// commit has two): the bug the crash tests must catch.
+    /// Skips the first (0) or second (1) of every two fences; a checkpoint has two. Injects a bug
+    /// that the crash tests must catch.
     pub fn lose_fence(&self, which_of_two: u64) {
         let mut state = self.lock();
         state.drop_fence = Some((state.fences + which_of_two) % 2);
@@ -252,19 +252,19 @@ impl CrashMedia {
         self.lock().drop_flush = Some(n);
     }
 
-    /// Hears no flush and no fence behind the next `fences`, as if the process had died at the first
-    /// of those: what it stored stays stored. Until [`revive`](Self::revive), when another begins.
+    /// Ignores all flushes and fences after the next `fences` fences, as if the process had died;
+    /// its stores remain. Lasts until [`revive`](Self::revive).
     pub fn die_behind(&self, fences: u64) {
         let mut state = self.lock();
         state.dead_behind = state.fences + fences;
     }
 
-    /// Hears what is asked for again.
+    /// Ends a simulated process death.
     pub fn revive(&self) {
         self.lock().dead_behind = u64::MAX;
     }
 
-    /// Heeds all flushes and fences again.
+    /// Stops skipping flushes and fences.
     pub fn lose_no_more(&self) {
         let mut state = self.lock();
         (state.drop_fence, state.drop_flush) = (None, None);
@@ -320,7 +320,7 @@ impl CrashMedia {
         bytes
     }
 
-    /// A fence of all that was flushed, or of what was of a range.
+    /// Fences all flushed ranges, or only those `within` a range.
     fn synced(&self, within: Option<(u64, u64)>) {
         self.tell_watcher();
         let mut state = self.lock();
@@ -338,7 +338,7 @@ impl CrashMedia {
         if state.drop_fence.is_some_and(|which| (state.fences - 1) % 2 == which) {
             return;
         }
-        // Lines have one kind of fence.
+        // A cache-line fence cannot be limited to a range.
         let within = within.filter(|_| self.granularity == Granularity::Page);
         let now = self.current();
         if within.is_none() {
@@ -439,7 +439,7 @@ unsafe impl Media for CrashMedia {
         let at = file_bytes as usize;
         let mut bytes = state.durable.split_off(at.min(state.durable.len()));
         if let Some(before) = state.cut_off.take() {
-            // It lies further on, or was durable once more and is in `bytes`.
+            // The earlier truncated data is further on, or became durable again and is in `bytes`.
             bytes.resize(bytes.len().max(before.at.saturating_sub(at)), 0);
             bytes.extend(before.bytes.into_iter().skip(at + bytes.len() - before.at));
         }

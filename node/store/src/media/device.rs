@@ -1,8 +1,8 @@
-//! A pool on a devdax device: persistent memory without a file system, all of it mapped at once.
+//! A pool on a devdax device: persistent memory without a file system, mapped in full.
 //!
-//! The device has its size and nothing to allocate: growing is bookkeeping. Nor has it a name that
-//! a pool could be moved to when it is whole, so an open tells a device that was never used by its
-//! zeros, and refuses one that holds anything else.
+//! The device has a fixed size, so growing is only bookkeeping. A pool cannot be created by atomic
+//! rename here, so an open treats a zeroed device as unused, and refuses one that holds anything
+//! but a pool.
 
 use super::calls::try_lock;
 use super::lines::{self, WriteBack};
@@ -16,12 +16,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a devdax device is aligned to unless it says otherwise.
+/// Default devdax alignment.
 const USUAL_ALIGN: u64 = 2 << 20;
 
 /// A mapped devdax device.
 pub struct DeviceMedia {
-    /// Locked, so that no two nodes use the device; the kernel lets go of it with the process.
+    /// Locked so that no two nodes use the device. The kernel releases the lock on exit.
     _file: File,
     path: PathBuf,
     map: Map,
@@ -88,7 +88,7 @@ impl DeviceMedia {
         DeviceMedia::map_alone(path, true, geometry_of(path)?, Sharing::Sync)
     }
 
-    /// Maps the device at `path` to look at it.
+    /// Maps the device at `path` read-only.
     ///
     /// # Errors
     /// As [`DeviceMedia::open`].
@@ -96,8 +96,8 @@ impl DeviceMedia {
         DeviceMedia::map_alone(path, false, geometry_of(path)?, Sharing::ReadOnly)
     }
 
-    /// Maps the device at `path` to look at what holds still while a node uses it: the superblock that
-    /// it does not write just then.
+    /// Maps the device at `path` read-only and without locking, while a node may be using it. Only
+    /// the superblock not being written is stable.
     ///
     /// # Errors
     /// [`StoreError::Io`] when it is none; [`StoreError::Corrupt`] as [`DeviceMedia::open`].
@@ -105,7 +105,7 @@ impl DeviceMedia {
         DeviceMedia::map(open(path, false)?, path, geometry_of(path)?, Sharing::ReadOnly)
     }
 
-    /// Maps the device, which nobody else may use meanwhile.
+    /// Locks and maps the device.
     fn map_alone(
         path: &Path,
         write: bool,
@@ -140,8 +140,7 @@ impl DeviceMedia {
         Ok(media)
     }
 
-    /// Whether it was never used. A pool that was only half made is not told from what others may
-    /// have left here.
+    /// Whether the device is unused. A half-created pool is indistinguishable from foreign data.
     fn is_blank(&self) -> Result<bool> {
         if self.bytes < SUPERBLOCK_AT[1] + PAGE {
             return Err(self.refused("the device is too small for a pool and ends", self.bytes));
@@ -247,7 +246,7 @@ mod tests {
     const OPTIONS: PoolOptions =
         PoolOptions { capacity_bytes: 16 << 20, new_hash_key: [7, 11], new_uuid: [3; 16] };
 
-    /// A file in the place of a device: mapped alike, but for `MAP_SYNC`.
+    /// A file standing in for a device: mapped the same way, except for `MAP_SYNC`.
     fn device(bytes: &[u8]) -> tempfile::NamedTempFile {
         let file = tempfile::NamedTempFile::new().expect("a file");
         file.as_file().set_len(BYTES).expect("room");

@@ -21,23 +21,23 @@ pub struct FileMedia {
     map: Map,
     sharing: Sharing,
     len: AtomicU64,
-    /// How far the file was ever mapped: a mapping outlives the file's end, and is good again when
-    /// the file has grown.
+    /// High-water mark of the mapping. It survives a truncation, and is valid again once the file
+    /// regrows.
     mapped: AtomicU64,
-    /// How often the file was cut here.
+    /// Number of truncations by this process.
     cuts: AtomicU64,
     kind: Kind,
     seen: Seen,
 }
 
-/// What a file's pages are.
+/// The backing of a file's pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The medium itself, reached by writing lines back.
+    /// Persistent memory, made durable by cache-line write-back.
     Dax(WriteBack),
-    /// Memory of the kernel.
+    /// Kernel memory.
     Tmpfs,
-    /// Copies of what lies on a disk.
+    /// The page cache of a disk.
     File,
 }
 
@@ -53,12 +53,12 @@ impl Kind {
 
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 const RAMFS_MAGIC: i64 = 0x8584_58f6;
-/// What a growing file is filled with at once.
+/// Zeros written per call when growing a file.
 const ZEROS: usize = 256 << 10;
 
 impl FileMedia {
-    /// Opens `path`, creating it when it is not there, with room in the address space to grow to
-    /// `capacity_bytes`. Says whether the file was there.
+    /// Opens or creates `path`, reserving address space to grow to `capacity_bytes`. Also returns
+    /// whether the file existed.
     ///
     /// # Errors
     /// [`StoreError::Io`], naming the file.
@@ -75,9 +75,8 @@ impl FileMedia {
         Ok((FileMedia::map(file, path, capacity_bytes, kind, sharing)?, existed))
     }
 
-    /// Opens `path` as if its pages kept their contents, whatever the kernel says: for tests, which
-    /// so run all that a DAX medium does on tmpfs. `None` on processors without a fitting
-    /// instruction.
+    /// Opens `path` as DAX regardless of its file system, so that tests can run the DAX path on
+    /// tmpfs. Returns `None` if the CPU has no write-back instruction.
     ///
     /// # Errors
     /// As [`FileMedia::open`].
@@ -94,7 +93,7 @@ impl FileMedia {
         FileMedia::map(open_rw(path)?, path, capacity_bytes, Kind::File, Sharing::Shared)
     }
 
-    /// Opens `path` to look at it. Stores go to private memory and never reach the file.
+    /// Opens `path` for inspection. Stores go to private memory and never reach the file.
     ///
     /// # Errors
     /// [`StoreError::Io`], naming the file.
@@ -111,7 +110,7 @@ impl FileMedia {
         sharing: Sharing,
     ) -> Result<FileMedia> {
         let len = len_of(&file).map_err(|e| fail(path, "reading the size of the pool", e))?;
-        // Of an empty file too: what is wrong with it the pool says.
+        // Map even an empty file; the pool reports what is wrong with it.
         let reserved = capacity_bytes.max(len).max(1).next_multiple_of(LARGE_PAGE) as usize;
         let map = Map::reserve(reserved, LARGE_PAGE as usize)
             .map_err(|e| no_addresses(path, reserved, e))?;
@@ -153,8 +152,8 @@ impl FileMedia {
         }
     }
 
-    /// Gives a range its space. On DAX by writing zeros: into space that is only set aside, each
-    /// page's first store would have to wait for the file system's journal.
+    /// Allocates a range. On DAX this writes zeros, because the first store to each merely
+    /// preallocated page would wait for the file system's journal.
     fn back(&self, offset: u64, len: u64) -> Result<()> {
         if !matches!(self.kind, Kind::Dax(_)) {
             return self.allocate(offset, len);
@@ -175,8 +174,8 @@ impl FileMedia {
         allocate(&self.file, offset, len).map_err(|e| self.fail("allocating space for the pool", e))
     }
 
-    /// Notices a file that was cut short before a commit builds on what is gone: the part of its last
-    /// page behind the end reads as zeros, without a signal.
+    /// Detects external truncation before a checkpoint relies on lost data. The last page's tail
+    /// past the end reads as zeros, without a signal.
     fn check_whole(&self) -> Result<()> {
         loop {
             let (cuts, mapped) = (self.cuts.load(Ordering::Acquire), self.len());
@@ -184,9 +183,9 @@ impl FileMedia {
             if len >= mapped {
                 return Ok(());
             }
-            // The writer may change the length meanwhile: a growing file is lengthened before the
-            // mapping, and a cut is counted before it is made. Both were read in that order, so what
-            // still differs was done by somebody else.
+            // The writer may resize concurrently: it extends the file before the mapping, and
+            // counts a truncation before making it. Given the read order above, a remaining
+            // difference is external.
             if self.len() == mapped && self.cuts.load(Ordering::Acquire) == cuts {
                 return Err(self.cut_short(len));
             }
@@ -201,7 +200,7 @@ impl FileMedia {
         })
     }
 
-    /// Makes what was flushed durable, by `sync` where the kernel has it.
+    /// Makes flushed ranges durable, calling `sync` for a page-cached file.
     fn synced(&self, sync: impl FnOnce() -> std::io::Result<()>) -> Result<()> {
         self.check_whole()?;
         match self.kind {
@@ -213,7 +212,7 @@ impl FileMedia {
             Kind::File => {
                 lines::asked(Asked::Sync);
                 sync().map_err(|e| {
-                    // It need not last: neither does what it speaks of.
+                    // The marker need not be durable: a reboot also clears the stale pages.
                     let _ = File::create(unsynced(&self.path));
                     self.fail("syncing the pool", e)
                 })
@@ -230,18 +229,17 @@ fn len_of(file: &File) -> std::io::Result<u64> {
     Ok(uninterrupted(|| file.metadata())?.len())
 }
 
-/// Lies beside a file whose last sync has failed. The kernel keeps the pages that it could not write,
-/// reads them back, and takes them for written: until they are let go of, what an open finds need not be
-/// on the disk.
+/// Path of the marker for a file whose last sync failed. The kernel keeps the unwritten pages and
+/// marks them clean, so until they are evicted, reads may return data that is not on disk.
 fn unsynced(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".unsynced");
     name.into()
 }
 
-/// Has the kernel let go of all it holds of a file, so that what is read is what the disk has.
+/// Evicts a file from the page cache, so that reads come from the disk.
 fn read_anew(file: &File, path: &Path) -> std::io::Result<()> {
-    // Only what is written, or passes for that, can be let go of.
+    // Only clean pages can be evicted.
     file.sync_data()?;
     // SAFETY: a plain system call on an owned descriptor.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
@@ -250,8 +248,8 @@ fn read_anew(file: &File, path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// What to do when the address range for a pool is refused: nothing is used up by reserving it, but
-/// a limit of the process counts it.
+/// The error for a failed address reservation. It uses no memory, but counts against a process
+/// limit.
 fn no_addresses(path: &Path, bytes: usize, source: std::io::Error) -> StoreError {
     let doing = format!(
         "reserving {} MiB of addresses for the pool {}: raise `ulimit -v`, which counts them though \
@@ -276,7 +274,7 @@ fn open_rw(path: &Path) -> Result<File> {
         .map_err(|e| fail(path, "opening the pool", e))
 }
 
-/// What the pages of files in `dir` are: a file without a name is made there and asked.
+/// Detects the backing of files in `dir`, using an unnamed temporary file.
 ///
 /// # Errors
 /// Any I/O error.
@@ -284,8 +282,7 @@ pub(crate) fn kind_in(dir: &Path) -> std::io::Result<Kind> {
     let unnamed = OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).open(dir);
     match unnamed {
         Ok(file) => kind_of(&file),
-        // A file system that has no such files grants no `MAP_SYNC` either: the directory tells
-        // the rest.
+        // A file system without `O_TMPFILE` has no `MAP_SYNC` either, so the directory suffices.
         Err(_) => kind_of(&File::open(dir)?),
     }
 }
@@ -296,7 +293,7 @@ pub(crate) fn kind_in(dir: &Path) -> std::io::Result<Kind> {
 /// Any I/O error.
 pub(crate) fn free_bytes_in(dir: &Path) -> std::io::Result<u64> {
     let stat = statfs(&File::open(dir)?)?;
-    // Some file systems of memory know no bound, and say so with zeros.
+    // Some memory file systems are unbounded, and report zeros.
     let is_bounded = stat.f_blocks > 0;
     Ok(if is_bounded { stat.f_bavail.saturating_mul(stat.f_bsize as u64) } else { u64::MAX })
 }
@@ -376,7 +373,7 @@ unsafe impl Media for FileMedia {
             self.file.set_len(file_bytes).map_err(|e| self.fail("growing the pool", e))?;
         }
         if let Kind::Dax(_) = self.kind {
-            // No fence is a sync here, so the file's new shape has to have one of its own.
+            // DAX fences do not sync metadata, so sync the new size explicitly.
             lines::asked(Asked::Sync);
             self.file.sync_all().map_err(|e| self.fail("growing the pool", e))?;
         }
@@ -398,7 +395,7 @@ unsafe impl Media for FileMedia {
         }
         self.cuts.fetch_add(1, Ordering::AcqRel);
         self.len.store(file_bytes, Ordering::Release);
-        // No sync: growing again brings one, and a crash may as well leave the old end.
+        // No sync: regrowing syncs, and it is harmless if a crash undoes the truncation.
         self.file.set_len(file_bytes).map_err(|e| {
             self.len.store(len, Ordering::Release);
             self.fail("giving back the free end of", e)
@@ -406,7 +403,7 @@ unsafe impl Media for FileMedia {
     }
 
     fn flush(&self, offset: u64, len: u64) {
-        // Elsewhere a fence syncs the file, or pages of it: which are dirty is the kernel's to know.
+        // On other media the kernel tracks dirty pages, and the fence syncs them.
         let Kind::Dax(write_back) = self.kind else { return };
         let mapped = self.len.load(Ordering::Acquire);
         assert!(offset.checked_add(len).is_some_and(|end| end <= mapped), "a flush out of bounds");

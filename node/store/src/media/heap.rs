@@ -1,5 +1,4 @@
-//! A buffer of the process: no durability, and the medium under which the tests of the
-//! structures run.
+//! An in-process buffer without durability, for data structure tests.
 
 use super::{Media, Medium, Pages};
 use crate::error::{Result, StoreError};
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A zeroed, page-aligned buffer with a fixed capacity.
 pub struct HeapMedia {
-    /// The first byte of a page, in what was allocated.
+    /// The first page-aligned byte of the allocation.
     base: *mut u8,
     capacity: u64,
     allocated: *mut u8,
@@ -18,8 +17,8 @@ pub struct HeapMedia {
 
 const PAGE: usize = 4096;
 
-/// So much is asked for at least: glibc maps fresh pages for what is larger than 32 MiB, and writes
-/// zeros over what it uses again for anything else. Pages that nobody touches cost nothing.
+/// Minimum allocation. Above 32 MiB glibc maps fresh pages, which cost nothing until touched;
+/// smaller allocations are reused and zeroed explicitly.
 const FRESH: usize = if cfg!(miri) { 0 } else { 33 << 20 };
 
 // SAFETY: the buffer is owned, never moves, and is freed only on drop; access to its bytes is
@@ -32,17 +31,16 @@ impl HeapMedia {
     /// A buffer that can grow to `capacity_bytes`.
     pub fn new(capacity_bytes: u64) -> HeapMedia {
         let capacity = capacity_bytes.max(PAGE as u64);
-        // With a greater alignment the allocator would write the zeros: what is not touched would
-        // cost as much as what is.
+        // With a larger alignment the allocator would zero every page explicitly.
         let layout = Layout::from_size_align((capacity as usize + PAGE).max(FRESH), 8);
         let layout = layout.expect("capacity of a test heap");
-        // The program's allocator is passed by: one that counts allocations writes the zeros too.
+        // Bypass the global allocator: a counting one would also write the zeros.
         // SAFETY: the layout has a non-zero size.
         let allocated = unsafe { System.alloc_zeroed(layout) };
         if allocated.is_null() {
             handle_alloc_error(layout);
         }
-        // SAFETY: less than a page further on, of which there is one more than the capacity needs.
+        // SAFETY: the offset is less than a page, and one extra page was allocated.
         let base = unsafe { allocated.add(allocated.align_offset(PAGE)) };
         HeapMedia { base, capacity, allocated, layout, len: AtomicU64::new(0) }
     }
@@ -112,8 +110,8 @@ unsafe impl Media for HeapMedia {
     fn shrink(&self, file_bytes: u64) -> Result<()> {
         let len = self.len.fetch_min(file_bytes, Ordering::AcqRel);
         if file_bytes < len {
-            // SAFETY: the range lies in the buffer, for `len` never passes its end; whoever shrinks
-            // promises that nobody reads or writes there any more.
+            // SAFETY: the range is in the buffer, because `len` never exceeds it; the caller
+            // guarantees that it is no longer accessed.
             unsafe {
                 let at = self.base.add(file_bytes as usize);
                 std::ptr::write_bytes(at, 0, (len - file_bytes) as usize);

@@ -1,20 +1,19 @@
-//! Large pages for files in memory: the processor finds its way to a random byte in half the time.
+//! Huge pages for tmpfs files, which halve the time of a random access.
 //!
-//! Kernels give them to a tmpfs only where it is mounted so, which hardly any is. But from Linux 6.1 on
-//! they exchange pages for a large one on demand. Where the kernel has none at hand it would move others'
-//! memory about to make one, which takes long: nobody waits for that.
+//! tmpfs uses them only with a rarely set mount option, but Linux 6.1 and later can collapse pages
+//! on demand. Without a free huge page the kernel would compact memory, which is slow, so the
+//! request is skipped then.
 
 use super::map::Map;
 
-/// Bytes of a large page.
+/// Size of a huge page, in bytes.
 pub(crate) const LARGE_PAGE: u64 = 2 << 20;
-/// So many must be at hand for one to be asked for.
+/// Free huge pages required before requesting one.
 const AT_HAND: u64 = 32;
-/// In `/proc/buddyinfo`: the column of blocks as large as one, behind "Node 0, zone Normal".
+/// Column of huge-page-sized blocks in `/proc/buddyinfo`, counting "Node 0, zone Normal".
 const COLUMN: usize = 4 + 9;
 
-/// Puts mapped ranges of a file in memory on large pages, as far as they are aligned to those and there is a page
-/// in each already.
+/// Collapses a mapped tmpfs range into huge pages, where it is aligned and already has a page.
 pub(crate) fn ask_for(map: &Map, offset: u64, len: u64) {
     const MADV_COLLAPSE: libc::c_int = 25;
     let first = offset.next_multiple_of(LARGE_PAGE);
@@ -32,7 +31,7 @@ fn are_at_hand() -> bool {
     std::fs::read_to_string("/proc/buddyinfo").is_ok_and(|text| count(&text) >= AT_HAND)
 }
 
-/// How many large pages the free memory has.
+/// Counts the free huge pages.
 fn count(buddyinfo: &str) -> u64 {
     let of_zone = |line: &str| {
         let blocks = line.split_ascii_whitespace().skip(COLUMN);

@@ -1,10 +1,10 @@
 //! Writing cache lines back: which instruction this processor has for it, and which lines a range
 //! touches.
 //!
-//! On memory that keeps its contents a store is durable once its line has left the caches: `clwb`
-//! writes a line back and keeps it cached, `clflushopt` evicts it, `clflush` evicts it and waits
-//! for the one before. The first two are ordered by `sfence` alone, and only among what the *same
-//! thread* did: whoever writes lines back fences them.
+//! On persistent memory a store is durable once its line has left the caches: `clwb` writes a line
+//! back and keeps it cached, `clflushopt` evicts it, `clflush` evicts it and waits for the one
+//! before. The first two are ordered by `sfence` alone, and only within the *same thread*, so the
+//! thread that writes lines back must fence them.
 
 /// Bytes of a cache line.
 pub(crate) const LINE: u64 = 64;
@@ -21,8 +21,8 @@ pub(crate) enum WriteBack {
 }
 
 impl WriteBack {
-    /// The best one that this processor has; `None` where there is none that is known, which is
-    /// where `MAP_SYNC` is of no use.
+    /// Returns this CPU's best instruction, or `None` if it has no known one, in which case
+    /// `MAP_SYNC` is useless.
     pub(crate) fn of_this_cpu() -> Option<WriteBack> {
         #[cfg(target_arch = "x86_64")]
         {
@@ -122,32 +122,31 @@ pub(crate) fn lines(at: u64, len: u64) -> impl Iterator<Item = u64> {
     (first..end).step_by(LINE as usize)
 }
 
-/// What a medium is asked for.
+/// A persistence operation, for counting.
 pub(crate) enum Asked {
-    /// To write a range back.
+    /// Write-back of a range.
     Flush,
-    /// To write back a line of it.
+    /// Write-back of one line.
     Line,
     /// An `sfence`.
     Fence,
-    /// A sync, or a write that is one.
+    /// A sync or a synchronous write.
     Sync,
 }
 
-/// Counts it, in the builds that pin how often that is.
+/// Counts an operation in test builds; otherwise a no-op.
 #[cfg(not(test))]
 #[inline(always)]
 pub(crate) fn asked(_what: Asked) {}
 #[cfg(test)]
 pub(crate) use counted::asked;
 
-/// What this thread has asked its media for.
+/// Per-thread counters of persistence operations.
 #[cfg(test)]
 pub(crate) mod counted {
     use super::Asked;
     use std::cell::Cell;
 
-    /// How often.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub(crate) struct Counts {
         pub(crate) flushes: u64,
@@ -173,7 +172,7 @@ pub(crate) mod counted {
         COUNTS.set(counts);
     }
 
-    /// What `work` asks for.
+    /// Counts the operations that `work` performs.
     pub(crate) fn of(work: impl FnOnce()) -> Counts {
         COUNTS.set(Counts::default());
         work();

@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 pub(crate) enum Sharing {
     /// Stores reach the file's pages.
     Shared,
-    /// Stores reach the file's pages, which are the medium itself; the kernel keeps what leads to
-    /// them durable (`MAP_SYNC`). Refused where it cannot promise that.
+    /// Stores go directly to persistent memory, and the kernel keeps the file's metadata durable
+    /// (`MAP_SYNC`). Fails where that is unsupported.
     Sync,
     /// Stores go to private memory.
     Private,
@@ -38,15 +38,15 @@ impl Sharing {
     }
 }
 
-/// A range of addresses that is ours until this is dropped, with parts of a file in it.
+/// An address reservation with parts of a file mapped into it. Unmapped on drop.
 pub(crate) struct Map {
-    /// What was reserved.
+    /// The whole reservation.
     start: *mut u8,
     start_bytes: usize,
     /// The aligned part of it that is used.
     base: *mut u8,
     bytes: usize,
-    /// From the first file that is mapped on; given back before the addresses are.
+    /// SIGBUS registration, made at the first mapping and dropped before the unmap.
     watched: OnceLock<Watched>,
 }
 
@@ -85,7 +85,7 @@ impl Map {
         self.base
     }
 
-    /// How many addresses there are.
+    /// Size of the range.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -114,7 +114,7 @@ impl Map {
         Ok(())
     }
 
-    /// Gives the kernel advice on a mapped range; a refusal costs only what the advice was for.
+    /// Calls `madvise` on a mapped range, ignoring errors.
     pub(crate) fn advise(&self, offset: u64, len: u64, advice: libc::c_int) {
         let Some(end) = offset.checked_add(len) else { return };
         if end > self.bytes as u64 {
@@ -130,8 +130,8 @@ impl Map {
         });
     }
 
-    /// Sets the lowest bit of each of `states` by whether a page from `offset` on is in memory. They stay as they are
-    /// if the kernel does not tell.
+    /// Sets the low bit of each of `states` if the corresponding page from `offset` on is resident.
+    /// On error they are unchanged.
     pub(crate) fn ask_resident(&self, offset: u64, states: &mut [u8]) -> io::Result<()> {
         let len = states.len() * crate::layout::pool::PAGE as usize;
         if offset.checked_add(len as u64).is_none_or(|end| end > self.bytes as u64) {
@@ -145,8 +145,7 @@ impl Map {
         if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Returns once the stores to a mapped range have reached the disk: what lies elsewhere in the
-    /// file is neither written nor waited for.
+    /// Syncs a mapped range to disk, without writing or waiting for the rest of the file.
     pub(crate) fn sync(&self, offset: u64, len: u64) -> io::Result<()> {
         let page = crate::layout::pool::PAGE;
         let end = offset.checked_add(len).ok_or(io::ErrorKind::InvalidInput)?;
@@ -172,7 +171,7 @@ impl Drop for Map {
     }
 }
 
-/// Whether the kernel maps `file` as memory that keeps its contents.
+/// Whether the kernel maps `file` as persistent memory.
 pub(crate) fn grants_map_sync(file: &File) -> bool {
     let page = crate::layout::pool::PAGE as usize;
     // SAFETY: a null hint lets the kernel choose a free range, so no memory of ours is replaced; the

@@ -1,13 +1,17 @@
-//! Media: where a pool's bytes lie, and what it takes until they stay.
+//! Storage backends (media) for a pool, and how each makes writes durable.
 //!
-//! A medium maps its bytes at one address for its whole life; growing never moves them. The pool
-//! stores through that mapping, tells [`Media::flush`] what must persist, and [`Media::fence`]
-//! returns once it has. Only `persist` calls the two.
+//! A medium maps its bytes at a fixed address; growing never moves them. The pool stores through
+//! that mapping, marks ranges with [`Media::flush`], and makes them durable with [`Media::fence`].
+//! Only `persist` calls these two.
 //!
-//! * [`FileMedia`]: files. * [`DeviceMedia`]: devdax. * [`HeapMedia`], [`CrashMedia`]: for tests.
-//! * `map`: addresses and what is mapped there. * `lines`: cache lines and how to write them back.
-//! * `streaming`: long copies around the caches.
-//! * `calls`: system calls that signals interrupt. * [`PageCache`]: which pages of a file on a disk are in memory.
+//! * [`FileMedia`]: files.
+//! * [`DeviceMedia`]: devdax.
+//! * [`HeapMedia`], [`CrashMedia`]: for tests.
+//! * `map`: address reservations and mappings.
+//! * `cache_lines`: cache-line write-back.
+//! * `streaming`: non-temporal copies.
+//! * `syscalls`: system calls that retry on `EINTR`.
+//! * [`PageCache`]: page residency of a file on disk.
 
 mod cached;
 mod calls;
@@ -41,7 +45,7 @@ pub use writers::has_writers;
 use crate::error::{Result, StoreError};
 use std::path::Path;
 
-/// What files in `dir` are kept on.
+/// Detects the kind of storage under `dir`.
 ///
 /// # Errors
 /// [`StoreError::Io`], naming the directory.
@@ -52,7 +56,7 @@ pub fn medium_in(dir: &Path) -> Result<Medium> {
     Ok(kind.medium())
 }
 
-/// Maps the pool at `path`, a file or a devdax device, to look at it: nothing is changed.
+/// Maps the pool at `path`, a file or a devdax device, without modifying it.
 ///
 /// # Errors
 /// As [`FileMedia::inspect`] and [`DeviceMedia::inspect`].
@@ -63,30 +67,30 @@ pub fn inspect(path: &Path) -> Result<Box<dyn Media>> {
     })
 }
 
-/// What a medium promises.
+/// A kind of storage, with its durability guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Medium {
     /// Persistent memory, mapped: survives power loss. Durable once its cache lines are written
     /// back.
     Dax,
-    /// Memory of the kernel: survives the process, not the machine. Durable when stored.
+    /// tmpfs: survives a process crash but not a reboot. Durable when stored.
     Tmpfs,
     /// A page-cached file: durable once synced.
     File,
-    /// Memory of the process, for tests.
+    /// Process memory, for tests.
     Heap,
-    /// A heap that remembers what a crash could leave, for tests.
+    /// Process memory with crash simulation, for tests.
     Crash,
 }
 
 impl Medium {
-    /// Whether a store becomes durable without a system call: commits and appends cost next to
-    /// nothing.
+    /// Whether stores become durable without a system call, which makes checkpoints and appends
+    /// cheap.
     pub fn is_memory(self) -> bool {
         matches!(self, Medium::Dax | Medium::Tmpfs | Medium::Heap)
     }
 
-    /// Name for people: INFO and the ready line.
+    /// Display name, for INFO and the ready line.
     pub fn name(self) -> &'static str {
         match self {
             Medium::Dax => "dax",
@@ -98,10 +102,10 @@ impl Medium {
     }
 }
 
-/// How a DAX medium is reached.
+/// How a DAX medium is accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dax {
-    /// Whether the kernel granted `MAP_SYNC`: that what leads to the bytes is as durable as they.
+    /// Whether the kernel granted `MAP_SYNC`, which keeps file metadata as durable as the data.
     pub map_sync: bool,
     /// The instruction that writes a cache line back.
     pub instruction: &'static str,
@@ -113,7 +117,7 @@ pub struct Dax {
 /// `base` must stay valid for reads and writes of `len` bytes for as long as the medium lives,
 /// however `len` grows or shrinks, must be aligned to a page, and no one else may write those bytes.
 pub unsafe trait Media: Send + Sync {
-    /// What it promises.
+    /// The kind of storage.
     fn medium(&self) -> Medium;
     /// The first mapped byte.
     fn base(&self) -> *mut u8;
@@ -123,51 +127,50 @@ pub unsafe trait Media: Send + Sync {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// How far it may ever grow: the addresses that are reserved for it.
+    /// Size of the reserved address range, which limits growth.
     fn reserved(&self) -> u64;
-    /// Makes bytes up to `file_bytes` available, with space allocated for the ranges
-    /// (offset, length) in `backed`, which hold nothing yet; the rest may be a hole.
+    /// Grows to `file_bytes`, allocating space for the still unused (offset, length) ranges in
+    /// `backed`. The rest may be sparse.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`] when there is no space; what was there stays usable.
+    /// [`crate::StoreError::Io`] if out of space; existing data stays usable.
     fn grow(&self, file_bytes: u64, backed: &[(u64, u64)]) -> Result<()>;
-    /// Sets space aside for the ranges (offset, length) in `ahead`, behind the end, so that growing
-    /// into them finds it. Shrinking gives it up.
+    /// Preallocates the (offset, length) ranges in `ahead`, past the end, so that growing into them
+    /// succeeds. Shrinking releases them.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`] when there is not enough; what was there stays usable.
+    /// [`crate::StoreError::Io`] if out of space; existing data stays usable.
     fn set_aside(&self, ahead: &[(u64, u64)]) -> Result<()> {
         let _ = ahead;
         Ok(())
     }
-    /// Whether [`shrink`](Self::shrink) gives anything back: a device has its size.
+    /// Whether [`shrink`](Self::shrink) frees space. A device has a fixed size.
     fn can_shrink(&self) -> bool {
         false
     }
-    /// Cuts off what lies from `file_bytes` on, whole pages, and gives its space back. Nobody may
-    /// read or write there any more; what growing brings back holds zeros. A crash may leave the
-    /// bytes there all the same.
+    /// Truncates to `file_bytes`, a page boundary, and frees the space. The range must no longer be
+    /// accessed, and reads as zeros after regrowing. A crash may undo the truncation.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`]; all is as it was.
+    /// [`crate::StoreError::Io`]; nothing is changed.
     fn shrink(&self, file_bytes: u64) -> Result<()> {
         let _ = file_bytes;
         Ok(())
     }
-    /// Notes that `len` bytes at `offset` must be durable after the next fence of this thread, or
-    /// after a [`drain`](Self::drain) of this thread and the next fence of any; a
-    /// [`fence_within`](Self::fence_within) counts for what lies in its range.
+    /// Marks a range to become durable at this thread's next fence, or at any thread's next fence
+    /// after this thread calls [`drain`](Self::drain). A [`fence_within`](Self::fence_within)
+    /// counts only for its range.
     fn flush(&self, offset: u64, len: u64);
-    /// Hands this thread's flushes to whoever fences: processors order what a thread writes back by
-    /// that thread's fences only. Media whose fence is a sync need nothing.
+    /// Makes another thread's fence cover this thread's flushes. CPUs order write-backs only by the
+    /// same thread's fences. A no-op where the fence is a sync.
     fn drain(&self) {}
-    /// Returns once all that was flushed is durable.
+    /// Blocks until all flushed ranges are durable.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`]: final, for a retried sync can report success for lost pages.
+    /// [`crate::StoreError::Io`], which is fatal: a retried sync can report success for lost pages.
     fn fence(&self) -> Result<()>;
-    /// Returns once what was flushed of `len` bytes at `offset` is durable; whether the rest is stays
-    /// open until the next [`fence`](Self::fence).
+    /// Blocks until the flushed part of this range is durable. Other ranges may not be until the
+    /// next [`fence`](Self::fence).
     ///
     /// # Errors
     /// As [`fence`](Self::fence).
@@ -175,25 +178,25 @@ pub unsafe trait Media: Send + Sync {
         let _ = (offset, len);
         self.fence()
     }
-    /// Told before each flush and each fence which line of code asks for it: for media that show
-    /// whether it is needed.
+    /// Receives the call site before each flush and fence, so that tests can check that each is
+    /// needed.
     fn asked_by(&self, site: Site) {
         let _ = site;
     }
-    /// Has a range lie on large pages, if there are any to be had at once. Whoever touches it meanwhile waits for
-    /// a millisecond or more.
+    /// Moves a range to huge pages, if any are readily available. Concurrent accesses stall for a
+    /// millisecond or more.
     fn enlarge_pages(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
-    /// Has `len` bytes at `offset` read and mapped, where that takes time.
+    /// Faults in a range in advance.
     fn warm(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
-    /// The cache through which it is read, when it lies on a disk.
+    /// The page cache, if the medium is a file on disk.
     fn page_cache(&self) -> Option<PageCache<'_>> {
         None
     }
-    /// How it is reached, when it is DAX.
+    /// Access details, if the medium is DAX.
     fn dax(&self) -> Option<Dax> {
         None
     }
@@ -203,7 +206,7 @@ pub unsafe trait Media: Send + Sync {
     }
 }
 
-// SAFETY: forwards everything to a medium that keeps the promises; sharing it changes nothing.
+// SAFETY: delegates to a medium that upholds the contract; sharing does not affect it.
 unsafe impl<M: Media + ?Sized> Media for std::sync::Arc<M> {
     fn medium(&self) -> Medium {
         (**self).medium()

@@ -1,6 +1,7 @@
-//! The pages of a pool on a disk: which of them are in memory, reading many at once, and giving some up.
+//! Page cache control for a pool on disk: residency checks, batched reads and eviction.
 //!
-//! All of this is advice. A wrong answer costs a page fault or a needless read, and changes no byte.
+//! All of this is advisory. A wrong answer costs a page fault or a needless read, and changes no
+//! data.
 
 use super::map::Map;
 use crate::layout::pool::PAGE;
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The kernel reads no more for one piece of advice than it would read ahead: 128 KiB on most disks.
 const RUN_PAGES_MAX: usize = 32;
 
-/// A bit for each page that was lately found in memory: it spares a system call. The bits are made at their first use.
+/// A lazily allocated bitmap of pages recently seen resident, to save system calls.
 #[derive(Default)]
 pub(super) struct Seen {
     words: OnceLock<Box<[AtomicU64]>>,
@@ -75,7 +76,7 @@ impl PageCache<'_> {
         }
     }
 
-    /// Takes pages, in ascending order, out of memory. The kernel keeps those that are not written yet.
+    /// Evicts pages, given in ascending order. The kernel keeps dirty ones.
     pub fn give_up(&self, pages: &[u64]) {
         for run in runs(pages) {
             // The mapping is shared, so a page that leaves it keeps its contents.
@@ -91,7 +92,7 @@ impl PageCache<'_> {
         };
     }
 
-    /// Says whether memory is too small for all pages. Only then does a reader look for missing ones by itself.
+    /// Sets whether the pool exceeds memory. Only then do readers check for missing pages.
     pub fn set_scarce(&self, is_scarce: bool) {
         self.seen.is_scarce.store(is_scarce, Ordering::Relaxed);
     }
@@ -100,7 +101,7 @@ impl PageCache<'_> {
         self.seen.is_scarce.load(Ordering::Relaxed)
     }
 
-    /// Forgets which pages were found in memory: the kernel takes pages away and tells nobody.
+    /// Clears the residency bitmap, since the kernel evicts pages without notice.
     pub fn forget(&self) {
         let Some(words) = self.seen.words.get() else { return };
         let used = (self.len_bytes / PAGE).div_ceil(64) as usize;
@@ -119,7 +120,7 @@ impl PageCache<'_> {
     }
 }
 
-/// The bytes of pages that follow one another.
+/// Groups consecutive pages into byte ranges.
 fn runs(pages: &[u64]) -> impl DoubleEndedIterator<Item = Range<u64>> {
     let runs = pages.chunk_by(|page, next| page + 1 == *next);
     let runs = runs.flat_map(|run| run.chunks(RUN_PAGES_MAX));

@@ -1,13 +1,11 @@
-//! What becomes of the process when mapped bytes cannot be had: the file was cut short under the
-//! mapping, the disk failed to read a page, or the file system has no page left.
+//! SIGBUS handling for mapped files: a truncated file, a disk read error, or a full file system.
 //!
-//! The kernel says so with SIGBUS, at whatever load or store met it. There is nothing sound to go on
-//! with: a page of zeros in its place could be taken for data where nothing is checked any more. So
-//! the process ends at once, as if killed with -9, which every medium survives; but it says which
-//! file, where, and what to do, and exits with [`EXIT_CODE`].
+//! The fault cannot be recovered from: a substitute zero page could pass as data where nothing is
+//! verified. So the process exits immediately, as on `kill -9`, which every medium survives. It
+//! first reports the file, offset and remedy, and exits with [`EXIT_CODE`].
 //!
-//! A signal handler may not allocate, lock or wait, so what it needs lies in a fixed table of
-//! atomics. Faults outside of the table's ranges go to whoever handled SIGBUS before.
+//! A signal handler may not allocate, lock or wait, so its state is a fixed table of atomics.
+//! Faults outside the table's ranges go to the previous SIGBUS handler.
 
 use std::mem::MaybeUninit;
 use std::os::fd::RawFd;
@@ -17,14 +15,14 @@ use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 /// How the process exits: `EX_IOERR` of sysexits.h.
 pub const EXIT_CODE: i32 = 74;
 
-/// How long whoever reads standard error is waited for.
+/// Timeout for standard error to become writable.
 const LAST_WORDS_MS: libc::c_int = 200;
 
-/// Mappings that are told apart; a node has a pool for each shard and some log segments.
+/// Maximum tracked mappings. A node has a pool per shard and some log segments.
 const SLOTS: usize = 128;
 
-/// A watched mapping of a file from its first byte on. A slot is filled before its `len` is set and
-/// emptied after that is zero again, so what a fault finds is whole.
+/// A watched mapping that starts at file offset 0. `len` is set last and cleared first, so the
+/// handler sees only complete slots.
 struct Slot {
     taken: AtomicU8,
     base: AtomicUsize,
@@ -41,7 +39,7 @@ static TABLE: [Slot; SLOTS] = [const {
     }
 }; SLOTS];
 
-/// Who handled the signal before; set once, before the handler is.
+/// The previous signal action. Set once, on installation.
 static BEFORE: OnceLock<libc::sigaction> = OnceLock::new();
 /// Set by the first thread that reports, so that one message comes out whole.
 static REPORTING: AtomicU64 = AtomicU64::new(0);
@@ -50,8 +48,8 @@ static REPORTING: AtomicU64 = AtomicU64::new(0);
 #[derive(Debug)]
 pub(super) struct Watched(Option<usize>);
 
-/// Watches the mapping of `len` bytes at `base` of the file open as `fd`, from its first byte on. When
-/// the table is full, a fault in it is nobody's.
+/// Watches the mapping of `len` bytes at `base`, which starts at offset 0 of `fd`. If the table is
+/// full, faults in it are not handled.
 pub(super) fn watch(base: *const u8, len: usize, fd: RawFd) -> Watched {
     install();
     for (number, slot) in TABLE.iter().enumerate() {
@@ -117,8 +115,8 @@ extern "C" fn on_sigbus(
     }
 }
 
-/// A fault that is none of ours: whoever was there before gets the signal when the instruction is
-/// tried again.
+/// Restores the previous handler for a foreign fault. It gets the signal when the instruction is
+/// retried.
 fn hand_back() {
     if let Some(before) = BEFORE.get() {
         // SAFETY: puts back an action that the system gave us; sigaction is safe in a handler.
@@ -126,11 +124,11 @@ fn hand_back() {
     }
 }
 
-/// Says what happened, and ends the process.
+/// Reports the fault and exits.
 fn report(slot: &Slot, offset: u64) -> ! {
     if REPORTING.swap(1, Ordering::AcqRel) != 0 {
-        // Another thread is saying it and ends us all; should it not, this one does.
-        // SAFETY: sleep and _exit are safe in a handler.
+        // Another thread is reporting and will exit; if it does not, this one does.
+        // SAFETY: sleep and _exit are async-signal-safe.
         unsafe {
             libc::sleep(1);
             libc::_exit(EXIT_CODE);
@@ -142,7 +140,7 @@ fn report(slot: &Slot, offset: u64) -> ! {
     text.put(b" cannot be reached at byte ");
     text.number(offset);
     text.reason(slot.fd.load(Ordering::Relaxed), offset);
-    // That standard error may be closed, or a pipe that nobody reads, is no reason not to stop.
+    // Exit even if standard error is closed or a blocked pipe.
     let mut stderr = libc::pollfd { fd: libc::STDERR_FILENO, events: libc::POLLOUT, revents: 0 };
     // SAFETY: poll, write and _exit are safe in a handler; the one `pollfd` and the buffer are ours, and
     // as long as said.
@@ -154,19 +152,20 @@ fn report(slot: &Slot, offset: u64) -> ! {
     }
 }
 
-/// Makes a system call again that failed: another signal may have come. Not for ever, for the process is to end.
+/// Retries a failed system call, which a signal may have interrupted. Bounded, because the process
+/// must exit.
 fn again(mut call: impl FnMut() -> isize) -> isize {
     (0..100).map(|_| call()).find(|&outcome| outcome >= 0).unwrap_or(-1)
 }
 
-/// A message under way, in memory of the stack.
+/// A message buffer on the stack.
 struct Text {
     bytes: [u8; 1024],
     len: usize,
 }
 
 impl Text {
-    /// Appends as much as there is room for.
+    /// Appends as much as fits.
     fn put(&mut self, bytes: &[u8]) {
         let room = &mut self.bytes[self.len..];
         let fits = bytes.len().min(room.len());

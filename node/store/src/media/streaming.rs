@@ -1,7 +1,8 @@
-//! Copies that go around the processor's caches. An ordinary store first reads the line that it changes, and pushes
-//! another line out. For long values on their way into the log and the pool, that takes as long as the copy itself.
+//! Non-temporal copies, which bypass the CPU caches. An ordinary store first reads its cache line
+//! and evicts another. For large values written to the log and the pool, that costs as much as the
+//! copy itself.
 
-/// Bytes of one write from which it goes around the caches. A shorter one is likely to be read again soon.
+/// Minimum size of a non-temporal write. Smaller data is likely to be read again soon.
 pub(crate) const FROM_BYTES: usize = 16 << 10;
 
 const LINE: usize = super::lines::LINE as usize;

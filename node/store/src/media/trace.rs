@@ -1,8 +1,7 @@
-//! What a pool stored, flushed and fenced, in order, and what a crash at any moment of it may leave.
+//! A trace of a pool's stores, flushes and fences, and the crash images that it allows.
 //!
-//! The code under test runs once, on a recording [`super::CrashMedia`]. The rest is worked out from
-//! the record: the images of every moment, and those there would have been without the flushes or
-//! fences of one call site.
+//! The code under test runs once, on a recording [`super::CrashMedia`]. The images at every point
+//! are derived from the trace, optionally without the flushes or fences of one call site.
 
 use super::Granularity;
 use std::collections::BTreeMap;
@@ -16,7 +15,7 @@ const PAGE: usize = 4096;
 /// Bytes of a cache line, the piece in which stores are recorded.
 pub(super) const LINE: usize = 64;
 
-/// The bytes of a medium, without the pages that hold only zeros. Copies share what is alike.
+/// A sparse copy of a medium, without its all-zero pages. Clones share unchanged pages.
 #[derive(Debug, Clone, Default)]
 pub struct Pages {
     len: u64,
@@ -24,7 +23,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Those of `bytes`.
+    /// Builds a sparse copy of `bytes`.
     pub fn of(bytes: &[u8]) -> Pages {
         let mut pages = Pages { len: bytes.len() as u64, pages: BTreeMap::new() };
         for (number, page) in bytes.chunks(PAGE).enumerate() {
@@ -48,7 +47,7 @@ impl Pages {
         })
     }
 
-    /// The bytes at `offset`, which lie in one page; those that are not there count as zeros.
+    /// Reads bytes within one page. Missing pages read as zeros.
     pub fn read(&self, offset: u64, into: &mut [u8]) {
         let within = offset as usize % PAGE;
         match self.pages.get(&(offset / PAGE as u64)) {
@@ -57,7 +56,7 @@ impl Pages {
         }
     }
 
-    /// Puts `bytes`, which lie in one page, at `offset`; the medium grows as far as it must.
+    /// Writes bytes within one page, growing as needed.
     pub fn write(&mut self, offset: u64, bytes: &[u8]) {
         self.len = self.len.max(offset + bytes.len() as u64);
         let page = self.pages.entry(offset / PAGE as u64).or_insert_with(|| Arc::new([0; PAGE]));
@@ -69,7 +68,7 @@ impl Pages {
         self.len = self.len.max(len);
     }
 
-    /// Cuts off what lies from `len` on, whole pages, and returns it.
+    /// Truncates to `len`, a page boundary, and returns the removed pages.
     fn cut(&mut self, len: u64) -> Pages {
         let pages = self.pages.split_off(&(len / PAGE as u64));
         Pages { len: std::mem::replace(&mut self.len, len), pages }
@@ -82,30 +81,29 @@ impl Pages {
     }
 }
 
-/// Something that was done to a medium.
+/// An operation on a medium.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// These lines changed since the event before.
     Stored(Vec<(u64, [u8; LINE])>),
-    /// The medium is so many bytes long.
+    /// The medium grew to this length.
     Grew(u64),
-    /// The medium was cut to so many bytes.
+    /// The medium was truncated to this length.
     Shrank(u64),
     /// A flush of a range.
     Flush(Site, u64, u64),
-    /// A fence; of a range (offset, length) alone, where it says so.
+    /// A fence, optionally limited to an (offset, length) range.
     Fence(Site, Option<(u64, u64)>),
-    /// From here on a crash may leave the states (first, last) and those between, by the count of
-    /// whoever is recording.
+    /// From here on, a crash may recover any state in (first, last), as numbered by the test.
     Mark(usize, usize),
 }
 
-/// A record from its beginning.
+/// A complete recording.
 #[derive(Debug, Clone, Default)]
 pub struct Trace {
-    /// What was durable when it began.
+    /// The durable contents at the start.
     pub start: Pages,
-    /// What was done since.
+    /// The operations since then.
     pub events: Vec<Event>,
 }
 
@@ -118,7 +116,7 @@ pub enum Persist {
     Fence,
 }
 
-/// What is taken out of a record: the flushes or the fences that one line of code asks for.
+/// The flushes or fences of one call site, to be skipped in a replay.
 pub type Lost = (Persist, Site);
 
 impl Trace {
@@ -141,22 +139,21 @@ impl Event {
     }
 }
 
-/// A unit that is not durable as it is.
+/// A unit whose current contents are not durable.
 #[derive(Debug, Clone)]
 struct Dirty {
     durable: Box<[u8]>,
-    /// What it held since, oldest first.
+    /// Its later versions, oldest first.
     versions: Vec<Box<[u8]>>,
 }
 
-/// Goes through a record, event by event, and knows what is durable and what may be.
+/// Steps through a trace, tracking what is durable and what may be.
 ///
-/// A unit that has changed since it became durable may be left as it was then or as it was at any
-/// flush or fence since, whatever becomes of its neighbours. At the granularity of pages a fence
-/// makes all of it durable, or all of a range; at that of lines only what was flushed, as it was at
-/// the flush.
+/// After a crash, each dirty unit independently holds its durable contents or those at any later
+/// flush or fence. At page granularity a fence makes everything, or its whole range, durable. At
+/// cache-line granularity it covers only flushed lines, as of their flush.
 ///
-/// What is cut off may be there all the same, until the first fence after the medium has grown again.
+/// Truncated data may reappear until the first fence after the medium regrows.
 pub struct Replay<'a> {
     events: std::slice::Iter<'a, Event>,
     granularity: Granularity,
@@ -169,7 +166,7 @@ pub struct Replay<'a> {
     cut_off: Option<CutOff>,
 }
 
-/// What was durable behind the place where the medium was cut.
+/// Durable pages past a truncation point.
 #[derive(Default)]
 struct CutOff {
     pages: Pages,
@@ -177,7 +174,7 @@ struct CutOff {
 }
 
 impl<'a> Replay<'a> {
-    /// Begins at the record's beginning; `lost` is taken out.
+    /// Starts at the beginning of the trace, skipping the operations of `lost`.
     pub fn new(trace: &'a Trace, granularity: Granularity, lost: Option<Lost>) -> Replay<'a> {
         Replay {
             events: trace.events.iter(),
@@ -197,7 +194,7 @@ impl<'a> Replay<'a> {
         self.events.as_slice().first()
     }
 
-    /// Takes the next event in.
+    /// Applies the next event.
     pub fn step(&mut self) -> Option<&'a Event> {
         let event = self.events.next()?;
         if event.site().is_some_and(|(kind, site)| {
@@ -243,7 +240,7 @@ impl<'a> Replay<'a> {
         self.flushed.split_off(&len);
         self.durable_hash ^= hash(len, b"cut off");
         let before = self.cut_off.get_or_insert_default();
-        // What an earlier cut took lies further on.
+        // Pages from an earlier truncation are further on.
         before.pages.len = before.pages.len.max(pages.len);
         before.pages.pages.extend(pages.pages);
         before.has_grown = false;
@@ -262,7 +259,7 @@ impl<'a> Replay<'a> {
     }
 
     fn fence(&mut self, within: Option<(u64, u64)>) {
-        // Lines have one kind of fence.
+        // A cache-line fence cannot be limited to a range.
         let within = within.filter(|_| self.granularity == Granularity::Page);
         if within.is_none() {
             self.cut_off.take_if(|cut_off| cut_off.has_grown);
@@ -292,18 +289,18 @@ impl<'a> Replay<'a> {
         self.now.unit(at, self.granularity.unit())
     }
 
-    /// The units that are not durable as they are, and how many versions of each there are.
+    /// Returns the dirty units, each with its number of versions.
     pub fn dirty(&self) -> Vec<(u64, usize)> {
         self.dirty.iter().map(|(at, dirty)| (*at, dirty.versions.len())).collect()
     }
 
-    /// What is durable, and a number that stands for it.
+    /// Returns the durable image and its hash.
     pub fn durable(&self) -> (Pages, u64) {
         (self.durable.clone(), self.durable_hash)
     }
 
-    /// Puts back into an image what the medium had before it was cut, if a crash may leave that;
-    /// returns what to add, as [`put`](Self::put) does.
+    /// Restores truncated data into an image, if a crash could. Returns the hash delta, like
+    /// [`put`](Self::put).
     pub fn put_back(&self, image: &mut Pages) -> Option<u64> {
         let cut_off = &self.cut_off.as_ref()?.pages;
         image.grow(cut_off.len);
@@ -311,9 +308,9 @@ impl<'a> Replay<'a> {
         Some(hash(cut_off.len, b"put back"))
     }
 
-    /// Puts a version of a unit into an image, which had it as it is durable: the `version`th
-    /// since, of which words are taken where `mask` has a bit set, by their place modulo 64. Returns
-    /// what to add, by exclusive or, to the number that stands for the image.
+    /// Writes version `version` of a unit over its durable contents in an image, taking only the
+    /// words whose index modulo 64 is set in `mask`. Returns the value to XOR into the image's
+    /// hash.
     pub fn put(&self, image: &mut Pages, at: u64, version: usize, mask: u64) -> u64 {
         let Some(dirty) = self.dirty.get(&at) else { return 0 };
         let mut bytes = dirty.durable.clone();

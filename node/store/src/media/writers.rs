@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd;
 /// Linux's number for the request that chooses the signal of a broken lease.
 const F_SETSIG: libc::c_int = 10;
 
-/// Whether somebody has the file open or mapped for writing. `file` must be open for reading alone, and belong to
-/// this process's user. The kernel grants a read lease only on a file without writers.
+/// Whether any process has the file open or mapped for writing. `file` must be open read-only, and
+/// belong to this process's user. The kernel grants a read lease only on a file without writers.
 ///
 /// # Errors
 /// The system's, such as a file system without leases.

@@ -1,15 +1,14 @@
-//! Making sealed epochs durable, behind the writer's back.
+//! Checkpointing: makes sealed epochs durable in the background.
 //!
-//! A commit of epoch E:
-//! 1. fill in the CRCs of E's blocks, write the slab records that E changed, each to the copy that
-//!    does not hold the newest committed state, and flush it all; fence. A crash before this point
-//!    leaves the old root, and records of epochs above it, which are ignored for ever (see
-//!    `Committed`).
-//! 2. write the superblock copy that was not written last; fence. A crash that tears it leaves the
-//!    other copy.
-//! 3. publish: blocks that died before the *previous* root may be reused.
+//! A checkpoint of epoch E:
+//! 1. Fill in the CRCs of E's blocks, write each changed slab record over its older copy, flush and
+//!    fence. A crash up to here leaves the old root, and records of later epochs, which are
+//!    permanently ignored (see `Committed`).
+//! 2. Write the older superblock copy, and fence. If a crash tears it, the other copy remains.
+//! 3. Publish: blocks that died before the *previous* root may be reused.
 //!
-//! Record bitmaps are computed from the epochs' event lists: the writer's own are ahead already.
+//! Record bitmaps are computed from the epochs' event lists, because the writer's bitmaps are
+//! already ahead.
 
 use super::{EPOCHS_AHEAD, Superblock};
 use crate::alloc::record::{self, Bits, Committed, Record};
@@ -21,12 +20,12 @@ use crate::resume::resume_path;
 use cairn_protocol::ids::{LogIndex, Term};
 use std::sync::Arc;
 
-/// How much of a block: nodes on the way to a key are mostly shorter.
+/// Bytes to prefetch per block. Most nodes on a key's path are shorter.
 const FETCHED_BYTES: usize = 192;
 
-/// An epoch that no longer changes, on its way to the medium.
+/// An immutable epoch awaiting its checkpoint.
 pub struct Sealed {
-    /// The pool that it is of.
+    /// UUID of its pool.
     pub(super) uuid: [u8; 16],
     pub(super) epoch: u64,
     pub(super) events: Vec<(u64, Vec<u64>)>,
@@ -50,20 +49,20 @@ impl Sealed {
 
 /// A durable epoch: to be handed to [`super::Store::release`].
 pub struct Published {
-    /// What its superblock says.
+    /// Its superblock.
     pub(super) state: Superblock,
     pub(super) dead: Vec<(u64, Vec<u64>)>,
-    /// Entries up to here are in the root before this one: the log may be purged to it, and a
-    /// damaged superblock still finds all it needs.
+    /// The last entry in the previous root. The log may be purged up to it and still cover a
+    /// fallback after superblock corruption.
     pub purge_upto: (Term, LogIndex),
     /// Entries up to here are in the durable root.
     pub applied: (Term, LogIndex),
 }
 
-/// What the medium holds of a slab's bitmap.
+/// The durable state of a slab's bitmap.
 struct Image {
     record: Record,
-    /// Changed by the commit under way.
+    /// Changed by the current checkpoint.
     touched: bool,
 }
 
@@ -73,25 +72,26 @@ impl AsRef<Record> for Image {
     }
 }
 
-/// The one that commits.
+/// Writes a pool's checkpoints.
 pub struct Committer {
     mem: Arc<Mem>,
     last: Superblock,
     /// The copy `last` was written to.
     copy: usize,
     committed: Committed,
-    /// By slab; those that a commit has touched.
+    /// Indexed by slab; set once a checkpoint has touched it.
     images: Vec<Option<Image>>,
-    /// Slabs that the commit under way has touched.
+    /// Slabs touched by the current checkpoint.
     touched: Vec<u64>,
-    /// Slab records below this extent may hold what an interrupted commit wrote.
+    /// Slab records below this extent may be from an interrupted checkpoint.
     unswept: u64,
     /// The pool may be changed.
     is_begun: bool,
 }
 
 impl Committer {
-    /// Takes a just opened pool over, of which nothing may be changed before [`Committer::begin`].
+    /// Creates the checkpointer for a newly opened pool, which must not be modified before
+    /// [`Committer::begin`].
     pub(super) fn take_over(
         mem: Arc<Mem>,
         superblock: Superblock,
@@ -111,10 +111,10 @@ impl Committer {
         }
     }
 
-    /// Lets the pool be changed: raises the ceiling of epochs in both superblocks before any epoch
-    /// above the old one is used, so that no later open mistakes records of this one for committed.
-    /// Nothing but the superblocks is waited for: after a crash of the process alone, most of what it
-    /// stored last is yet on its way to the disk. Done already it does nothing.
+    /// Makes the pool writable. Raises the epoch ceiling in both superblocks before any epoch above
+    /// the old one is used, so that a later open never mistakes this run's records for checkpointed
+    /// ones. Waits only for the superblocks, since after a process crash most recent stores are
+    /// still being written back. Idempotent.
     ///
     /// # Errors
     /// [`crate::StoreError::Io`]: the medium failed, and the pool is as it was.
@@ -122,8 +122,8 @@ impl Committer {
         if self.is_begun {
             return Ok(());
         }
-        // The process before may have ended between storing this copy and its fence. Until it is
-        // durable the other one is all that there is.
+        // The previous process may have died between storing this copy and its fence. Until it is
+        // durable, the other copy is the only one.
         Superblock::keep(&self.mem, self.copy)?;
         if self.last.voids.len() > sb::VOIDS_MAX / 2 {
             while self.sweep(u64::MAX)? {}
@@ -147,8 +147,9 @@ impl Committer {
         self.last.write(&self.mem, self.copy)
     }
 
-    /// Wipes what interrupted commits left in the records of up to `extents` extents; says whether
-    /// there are more. What remains is listed in the superblock, so this may take its time.
+    /// Zeroes slab records from interrupted checkpoints in up to `extents` extents. Returns whether
+    /// more remain. The aborted ranges stay listed in the superblock until done, so this can run
+    /// gradually.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when a record is outside the pool.
@@ -163,7 +164,7 @@ impl Committer {
                 record::wipe_void(&self.mem, slab, &committed, self.committed.epoch)?;
             }
         }
-        // Whoever commits next may be another thread.
+        // The next checkpoint may run on another thread.
         self.mem.drain();
         if self.unswept == 0 {
             // Durable with the next superblock, which is written after the next fence.
@@ -172,8 +173,8 @@ impl Committer {
         Ok(self.unswept > 0)
     }
 
-    /// Seals the store's epoch, commits it and releases it, for a caller that has the store to itself. Does nothing
-    /// if nothing has changed.
+    /// Seals, checkpoints and releases the current epoch, for a caller with exclusive access to the
+    /// store. Does nothing if nothing has changed.
     ///
     /// # Errors
     /// As [`commit`](Self::commit).
@@ -187,8 +188,8 @@ impl Committer {
     /// Makes a sealed epoch durable.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`] or [`crate::StoreError::Stopped`]: final; the pool on the medium
-    /// is as the last successful commit left it.
+    /// [`crate::StoreError::Io`] or [`crate::StoreError::Stopped`], both fatal. The stored pool
+    /// remains at the last successful checkpoint.
     pub fn commit(&mut self, sealed: Sealed) -> Result<Published> {
         assert!(self.is_of(&sealed), "an epoch of another pool");
         assert!(self.is_begun, "the pool was changed too early");
@@ -225,9 +226,9 @@ impl Committer {
         Ok(Published { state: self.last.clone(), dead, purge_upto, applied })
     }
 
-    /// Both superblocks must allow for an epoch before records of it are written, or an open after a
-    /// crash would use its number again. The commits before see to that; an epoch that all the same
-    /// ran ahead of them is never written: the log has what is in it.
+    /// Both superblocks' ceilings must cover an epoch before its records are written, or an open
+    /// after a crash would reuse its number. Earlier checkpoints ensure that. An epoch beyond the
+    /// ceiling is never written; the log still has its entries.
     fn check_ceiling(&self, epoch: u64) -> Result<()> {
         let ceiling = self.last.ceiling;
         if epoch <= ceiling {
@@ -238,12 +239,12 @@ impl Committer {
         )))
     }
 
-    /// Whether a sealed epoch is of the pool that this commits, and not of one that took its place.
+    /// Whether a sealed epoch belongs to this checkpointer's pool, rather than to a replacement.
     pub fn is_of(&self, sealed: &Sealed) -> bool {
         self.last.uuid == sealed.uuid
     }
 
-    /// Marks the pool as stopped in order: no epoch above the root was used.
+    /// Marks a clean shutdown: no epoch above the root's was used.
     ///
     /// # Errors
     /// As [`Committer::commit`].
@@ -253,7 +254,8 @@ impl Committer {
         self.last.ceiling = self.last.epoch;
         self.write_superblock()?;
         if let Some(path) = self.mem.media().path() {
-            // There is nothing that was not committed. Mostly it is there; left behind it counts for nothing.
+            // Everything is checkpointed. Removal is best-effort, since a stale resume file is
+            // ignored.
             let _ = std::fs::remove_file(resume_path(path));
         }
         Ok(())
@@ -288,8 +290,8 @@ impl Committer {
                     event::DEAD => {
                         *word &= !(1 << (index % 64));
                         died.push(offset);
-                        // Born and died between two commits, with a read generation's end between:
-                        // pins may see it, and scrubbing looks at it.
+                        // The block was born and died in different generations of this checkpoint.
+                        // Pins may see it and scrubbing verifies it, so it needs a CRC.
                         if *epoch > first && self.mem.word(offset)? & BIRTH_MASK >= first {
                             let bytes = CLASS_BYTES[class as usize];
                             self.mem.seal_block(offset, bytes.into())?;
@@ -313,7 +315,7 @@ impl Committer {
             for (number, &what) in events.iter().enumerate() {
                 self.prefetch_block(events, number);
                 let tag = what & event::TAG;
-                // One that carries its CRC is to be flushed, where stores are.
+                // A block that already has its CRC only needs a flush, if the medium requires them.
                 let is_due = tag == event::ALLOC || tag == event::ALLOC_SEALED && flushes;
                 if !is_due {
                     continue;
@@ -321,7 +323,7 @@ impl Committer {
                 let offset = what & crate::layout::pool::OFFSET_MASK;
                 let (slab, within) = slab_of(offset).ok_or_else(|| record::misplaced(offset))?;
                 let (Image { record, .. }, _) = self.image(slab)?;
-                // Freed and allocated again in one epoch, a place may have changed its class.
+                // A slab freed and reused within the epoch may have changed its class.
                 let Some(index) = record::index_of(record.class, within) else { continue };
                 if record.bits[index / 64] >> (index % 64) & 1 == 0 {
                     continue;

@@ -1,45 +1,45 @@
-//! Blocks that have died, until their places may be written again.
+//! Dead blocks awaiting reuse.
 //!
-//! A block is seen by the roots from its birth on and before its death. So what died after the oldest
-//! root that somebody holds is free all the same if it was born after that one: else a single slow
-//! reader, or a peer that is being sent the pool, would in time have all of it. To tell takes a look at
-//! each block, which is taken where room is needed.
+//! A block is visible to the roots from its birth until its death. So a block that died after the
+//! oldest pin can still be freed if it was also born after that pin. Otherwise one slow reader or
+//! snapshot transfer would eventually hold the whole pool. This requires reading each block's birth
+//! epoch, so it is done only when space is needed.
 
 use crate::layout::pool::{BIRTH_MASK, OFFSET_MASK};
 use crate::persist::Mem;
 use std::collections::VecDeque;
 
-/// Dead blocks on their way back.
+/// The queues of dead blocks.
 #[derive(Default)]
 pub(super) struct Dead {
-    /// By the epoch they died in, not yet out of everyone's sight.
+    /// Blocks that may still be visible, by epoch of death.
     dying: VecDeque<(u64, Vec<u64>)>,
-    /// Of those the ones that the oldest root in `pinned` sees.
+    /// Blocks known to be visible to the oldest pin.
     stuck: Vec<(u64, Vec<u64>)>,
-    /// Those whose places may be written again.
+    /// Blocks that may be reused.
     free: VecDeque<Vec<u64>>,
-    /// Epochs of the roots that were held at the last release. Later ones see nothing of what had died.
+    /// Epochs pinned at the last release. Later pins see none of these blocks.
     pinned: Vec<u64>,
-    /// The root before the committed one sees what died after it.
+    /// The fallback root sees blocks that died after this epoch.
     fallback_epoch: u64,
-    /// Where in `dying` blocks are looked at one by one, while room is needed.
+    /// Position of the per-block scan of `dying`, while space is needed.
     at: Option<(usize, usize)>,
 }
 
-/// What comes next of them.
+/// The result of examining the next dead block.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// A block whose place is free.
+    /// A reusable block.
     Free(u64),
-    /// One that somebody may see.
+    /// A block that a pin may see.
     Held,
     /// There is none for now.
     Nothing,
 }
 
 impl Dead {
-    /// Takes in what a commit found dead, by the epoch it died in, and frees what no root of the epochs
-    /// in `pinned`, which rise, nor that of `fallback_epoch` sees: block by block if room `is_needed`.
+    /// Adds a checkpoint's dead blocks, by epoch of death, and frees those invisible to both
+    /// `pinned` (ascending) and `fallback_epoch`. If space `is_needed`, starts a per-block scan.
     pub(super) fn release(
         &mut self,
         dead: Vec<(u64, Vec<u64>)>,
@@ -60,7 +60,7 @@ impl Dead {
         self.at = is_needed.then_some((0, 0));
     }
 
-    /// The next block whose place is free, as far as one look tells.
+    /// Returns the next reusable block, examining at most one.
     pub(super) fn next(&mut self, mem: &Mem) -> Next {
         while let Some(blocks) = self.free.front_mut() {
             match blocks.pop() {
@@ -71,7 +71,7 @@ impl Dead {
         self.look(mem)
     }
 
-    /// The block that [`next`](Self::next) returns after so many others, as far as that is certain.
+    /// Peeks at the block that [`next`](Self::next) will return after `others` more, if known.
     #[inline]
     pub(super) fn after(&self, others: usize) -> Option<u64> {
         let blocks = self.free.front()?;
@@ -88,7 +88,7 @@ impl Dead {
                 self.at = Some((at + 1, 0));
                 continue;
             };
-            // What cannot be read stays where it is.
+            // Treat an unreadable block as visible to all pins.
             let birth = mem.word(block & OFFSET_MASK).map_or(0, |word| word & BIRTH_MASK);
             let sees = |held: &u64| (birth..*died).contains(held);
             if self.pinned.first().is_some_and(sees) {
@@ -109,7 +109,7 @@ impl Dead {
         Next::Nothing
     }
 
-    /// Whether some may be had at once.
+    /// Whether any block may be reusable now.
     pub(super) fn has_some(&self) -> bool {
         !self.free.is_empty() || self.at.is_some()
     }
@@ -119,29 +119,29 @@ impl Dead {
         self.holds_of(last_unseen(fallback_epoch, pinned))
     }
 
-    /// Whether some wait for those who see them.
+    /// Whether any blocks are waiting for pins or the fallback root.
     pub(super) fn is_held(&self) -> bool {
         !self.dying.is_empty() || !self.stuck.is_empty()
     }
 
-    /// Whether a look has found some that the oldest root sees which somebody holds.
+    /// Whether the scan found blocks held by the oldest pin.
     pub(super) fn is_stuck(&self) -> bool {
         !self.stuck.is_empty()
     }
 
-    /// Whether some that died up to `epoch` are not free again.
+    /// Whether any blocks that died up to `epoch` are not yet freed.
     pub(super) fn awaits(&self, epoch: u64) -> bool {
         !self.free.is_empty() || self.holds_of(epoch)
     }
 
-    /// Whether some that died up to `epoch` were not released yet.
+    /// Whether any blocks that died up to `epoch` are not yet released.
     fn holds_of(&self, epoch: u64) -> bool {
         let is_old = |(died, blocks): &(u64, Vec<u64>)| *died <= epoch && !blocks.is_empty();
         self.dying.iter().chain(&self.stuck).any(is_old)
     }
 }
 
-/// The last epoch of whose dead nobody sees any.
+/// The last epoch whose dead blocks are all invisible.
 fn last_unseen(fallback_epoch: u64, pinned: &[u64]) -> u64 {
     pinned.first().map_or(fallback_epoch, |oldest| fallback_epoch.min(*oldest))
 }

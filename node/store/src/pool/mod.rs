@@ -1,8 +1,8 @@
-//! The pool of one shard: opening it, sealing epochs, and what becomes of the dead.
+//! One shard's pool: opening, sealing epochs, and recycling dead blocks.
 //!
-//! `Store` is the writer's handle and, shared, the readers'. `Committer` makes sealed epochs
-//! durable behind the writer's back; the two meet only in [`Store::seal`] and [`Store::release`],
-//! both O(1) but for handing lists over.
+//! `Store` is the writer's handle and, when shared, the readers'. `Committer` makes sealed epochs
+//! durable in the background. The two interact only in [`Store::seal`] and [`Store::release`], both
+//! O(1) apart from handing over lists.
 
 mod commit;
 mod dead;
@@ -37,14 +37,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Epochs an open sets aside: none of them is ever used by another open, so that after a crash the
-/// numbers go on behind them.
+/// Epoch numbers reserved by each open. After a crash, numbering continues past them, so none is
+/// reused.
 pub const EPOCHS_AHEAD: u64 = 1 << 24;
-/// Kept blocks noted in memory before they are entered under their snapshot.
+/// Retained blocks buffered in memory before they are recorded under their snapshot.
 const KEPT_AT_ONCE: usize = 512;
-/// What a pool has to spare for the largest entries, and what dies of them until a commit.
+/// Headroom for the largest entries and the dead blocks that they leave until a checkpoint.
 const LITTLE_BYTES: u64 = 3 << 20;
-/// How many dead blocks ahead the state of their slabs is fetched.
+/// Prefetch distance for the slab state of dead blocks.
 const RECYCLED_AHEAD: usize = 12;
 /// Address space reserved beyond the limit, so that `--memory` can be raised while running.
 const RESERVE_FACTOR: u64 = 4;
@@ -52,7 +52,7 @@ const RESERVE_FACTOR: u64 = 4;
 /// How to open a pool.
 #[derive(Debug, Clone, Copy)]
 pub struct PoolOptions {
-    /// Bytes the pool may take on its medium.
+    /// Maximum storage for the pool, in bytes.
     pub capacity_bytes: u64,
     /// Hash key of a pool that is created now.
     pub new_hash_key: [u64; 2],
@@ -60,18 +60,18 @@ pub struct PoolOptions {
     pub new_uuid: [u8; 16],
 }
 
-/// What opening found.
+/// The result of opening a pool.
 #[derive(Debug, Clone)]
 pub struct Opened {
     /// The pool was created.
     pub created: bool,
-    /// Epoch of the committed root.
+    /// Epoch of the checkpointed root.
     pub epoch: Epoch,
     /// The last log entry the root contains.
     pub applied: (Term, LogIndex),
-    /// Something that was mended on the way, for the log.
+    /// A message to log about a repair made while opening.
     pub note: Option<String>,
-    /// Why the pool may only be read, and nothing of it be committed.
+    /// Why the pool is read-only and must not be checkpointed, if so.
     pub read_only: Option<String>,
 }
 
@@ -79,17 +79,17 @@ pub struct Opened {
 pub struct Store {
     pub(crate) heap: Heap,
     pub(crate) root: u64,
-    /// The catalogue of snapshots; 0 when there is none.
+    /// The snapshot catalog, or 0.
     pub(crate) catalogue: u64,
-    /// What hangs below it.
+    /// Cached summary of the catalog.
     pub(crate) chains: Chains,
     pub(crate) hash_key: [u64; 2],
     pub(crate) limit_bytes: u64,
     /// The features that the pool uses, or has used: bits of [`INCOMPAT`](crate::layout::pool::INCOMPAT).
     pub(crate) features: u32,
-    /// Trees that were cut off whole since the pool was opened.
+    /// Trees dropped for lazy freeing since the pool was opened.
     pub(crate) dropped_trees: u64,
-    /// Keys and stages that were given an artifact since then.
+    /// Artifact references written since the pool was opened, including staged ones.
     pub(crate) artifact_puts: u64,
     applied: (Term, LogIndex),
     clock_ms: u64,
@@ -99,35 +99,35 @@ pub struct Store {
     pub(crate) ceiling: u64,
     /// An entry is being applied.
     pub(crate) is_amid_entry: bool,
-    /// Sealed by read generations since the last commit.
+    /// Events of the generations that ended since the last seal.
     pub(crate) sealed: Vec<(u64, Vec<u64>)>,
     /// The state at the last seal, or at the open.
     pub(crate) last_seal: Checkpoint,
-    /// Dead blocks on their way back.
+    /// Dead blocks awaiting reuse.
     dead: Dead,
-    /// The root before the committed one: a damaged superblock falls back to it.
+    /// Epoch of the previous checkpoint, the fallback for a corrupt superblock.
     fallback_epoch: u64,
     /// The last log entry that it contains.
     fallback_applied: (Term, LogIndex),
-    /// The superblock of the last commit that was released, or of the open.
+    /// The superblock of the last released checkpoint, or from the open.
     committed: Superblock,
     pins: Arc<Pins>,
-    /// The epoch in which extents were last cut off from the end; the file is cut when both
-    /// superblocks are of that or later ones.
+    /// The epoch in which tail extents were last dropped. The file is truncated once both
+    /// superblocks have reached it.
     cut_epoch: u64,
-    /// Evacuation waits for commits to free what has died.
+    /// Compaction is waiting for checkpoints to free dead blocks.
     pub(crate) draining: bool,
-    /// What leads to the garbage of snapshots is damaged: it stays where it is.
+    /// Corruption has stopped snapshot garbage collection.
     pub(crate) is_garbage_stuck: bool,
-    /// The same of the forks of databases.
+    /// Corruption has stopped fork cleanup.
     pub(crate) are_forks_stuck: bool,
-    /// Somebody waits for room.
+    /// A writer is waiting for space.
     room_wanted: bool,
-    /// Reclaiming waits for what has died to be free.
+    /// Reclamation is waiting for dead blocks to be freed.
     pub(crate) reclaim_waits: bool,
-    /// What was there when evacuation had gained nothing: until that changes there is no other pass.
+    /// Usage after a compaction pass that gained nothing. No pass starts until it changes.
     pub(crate) fruitless: Option<Fruitless>,
-    /// Writes that are to be taken back.
+    /// The speculative execution in progress.
     pub(crate) trial: Option<Trial>,
     /// The database with a root block that is being changed.
     pub(crate) entered: Option<Entered>,
@@ -157,23 +157,23 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// The bytes it holds.
+    /// The pinned pool's memory.
     pub(crate) fn mem(&self) -> &Arc<Mem> {
         &self.mem
     }
 
-    /// What was there when the pin was taken.
+    /// Returns a view of the pinned state.
     pub fn view(&self) -> View<'_> {
         View::new(&self.mem, self.root, self.hash_key).with_catalogue(self.catalogue)
     }
 
-    /// Whether both hold roots of one pool: places in different pools have nothing in common.
+    /// Whether both pins are in the same pool. Offsets in different pools are unrelated.
     pub fn is_of_the_pool_of(&self, other: &Pin) -> bool {
         Arc::ptr_eq(&self.mem, &other.mem)
     }
 
-    /// A value that was found in this pin's view. (What lies there otherwise is an error, or
-    /// another value.)
+    /// Resolves a handle found in this pin's view. Any other handle gives an error or a wrong
+    /// value.
     pub fn long_value(&self, long: LongValue) -> Value<'_> {
         long.of(&self.mem)
     }
@@ -200,8 +200,8 @@ impl Store {
         begun(Store::open_file_early(path, options)?)
     }
 
-    /// The same without waiting for the disk: what is there can be read, and may be changed once
-    /// [`Committer::begin`] has returned.
+    /// Like [`Store::open_file`], without waiting for the disk. The pool is readable at once, and
+    /// writable after [`Committer::begin`].
     ///
     /// # Errors
     /// As [`Store::open_file`].
@@ -214,11 +214,11 @@ impl Store {
             return Store::open_early(Arc::new(Mem::new(Box::new(media))), options);
         }
         let reserve = address_space(options.capacity_bytes);
-        // One that cannot be looked at is not to be replaced.
+        // Never replace a pool just because it is inaccessible.
         let is_there = exists(path)
             .map_err(|e| StoreError::io(format!("looking for the pool {}", path.display()), e))?;
         if path.is_symlink() && !is_there {
-            // A new pool in its place would be taken for the one that is only away.
+            // A new pool here would be mistaken for the temporarily missing one.
             let doing =
                 format!("following {}, which leads to nothing, to the pool", path.display());
             return Err(StoreError::io(doing, std::io::ErrorKind::NotFound.into()));
@@ -275,22 +275,23 @@ impl Store {
         Ok((store, committer, opened))
     }
 
-    /// Opens a pool to look at it: nothing is written, so nothing may be changed either. Returns
-    /// which records count, the number of extents, and what an open would mend.
+    /// Opens a pool read-only. Also returns the checkpointed epochs, the extent count, and a note
+    /// on what a normal open would repair.
     pub(crate) fn look(mem: Arc<Mem>) -> Result<(Store, Committed, u64, Option<String>)> {
         let chosen = choose(&mem)?;
         let (store, committed) = Store::look_as(mem, &chosen.superblock)?;
         Ok((store, committed, chosen.superblock.extents, chosen.other_is_bad))
     }
 
-    /// As [`Store::look`], on a pool that has no superblocks yet: `superblock` is what they will say.
+    /// Like [`Store::look`], for a pool whose superblocks, given as `superblock`, are not written
+    /// yet.
     pub(crate) fn look_as(mem: Arc<Mem>, superblock: &Superblock) -> Result<(Store, Committed)> {
         check_length(&mem, superblock)?;
         check_root(&mem, superblock.root & OFFSET_MASK)?;
         let committed = committed_of(superblock);
         let options = PoolOptions { capacity_bytes: 0, new_hash_key: [0; 2], new_uuid: [0; 16] };
         let mut store = Store::new(mem, superblock, &committed, &options);
-        // Whoever looks at the snapshots meets what is wrong with them.
+        // Reading the snapshots reports any corruption.
         let _ = store.find_newest_snapshot();
         Ok((store, committed))
     }
@@ -344,7 +345,7 @@ impl Store {
         self.applied
     }
 
-    /// The shard's time: that of the entry with the latest since it was last set.
+    /// The shard's clock: the latest entry timestamp since it was last set.
     pub fn clock_ms(&self) -> u64 {
         self.clock_ms
     }
@@ -355,7 +356,7 @@ impl Store {
         self.clock_ms = self.clock_ms.max(clock_ms);
     }
 
-    /// Sets the shard's time, back too.
+    /// Sets the shard's clock, possibly backwards.
     pub fn set_clock_ms(&mut self, clock_ms: u64) {
         self.clock_ms = clock_ms;
     }
@@ -381,13 +382,13 @@ impl Store {
         Ok(())
     }
 
-    /// Sets what this replica's pool may take on its medium.
+    /// Sets the maximum storage for this replica's pool.
     pub fn set_capacity_bytes(&mut self, capacity_bytes: u64) {
         self.heap.alloc.set_capacity(capacity_bytes);
     }
 
-    /// The most that [`set_capacity_bytes`](Self::set_capacity_bytes) can make use of before the
-    /// pool is opened anew.
+    /// The largest effective [`set_capacity_bytes`](Self::set_capacity_bytes) without reopening the
+    /// pool.
     pub fn capacity_bytes_max(&self) -> u64 {
         capacity_within(self.heap.mem.media().reserved())
     }
@@ -407,12 +408,13 @@ impl Store {
         Epoch(self.committed.epoch)
     }
 
-    /// The last epoch that the run before this one might have used, as long as nothing was committed.
+    /// The last superblock's ceiling. Before the first checkpoint, this is the last epoch that the
+    /// previous process could have used.
     pub(crate) fn committed_ceiling(&self) -> u64 {
         self.committed.ceiling
     }
 
-    /// What the pool's space is used for.
+    /// Returns the pool's space usage.
     pub fn usage(&self) -> Usage {
         self.heap.alloc.usage()
     }
@@ -422,7 +424,7 @@ impl Store {
         self.heap.mem.clone()
     }
 
-    /// Bytes of blocks that have died since the last seal: when to commit.
+    /// Bytes of blocks that died since the last seal, used to schedule checkpoints.
     pub fn epoch_dead_bytes(&self) -> u64 {
         self.heap.alloc.epoch_dead_bytes()
     }
@@ -432,18 +434,18 @@ impl Store {
         (self.heap.alloc.epoch_events(), self.heap.alloc.epoch_bytes())
     }
 
-    /// Whether so little is left that a commit should be waited for, to get the dead back, or
-    /// evacuation.
+    /// Whether space is so low that writers should wait for a checkpoint to free dead blocks, or
+    /// for compaction.
     pub fn is_tight(&self) -> bool {
         self.is_dead_needed() || self.is_cramped() && self.should_evacuate(true)
     }
 
-    /// Whether there are hardly any slabs left for blocks of another size.
+    /// Whether almost no free slabs are left.
     pub fn is_cramped(&self) -> bool {
         self.heap.alloc.free_slab_bytes() < LITTLE_BYTES
     }
 
-    /// Whether room is short, and blocks that have died would be free if nobody held an old root.
+    /// Whether space is low and an old pin prevents dead blocks from being freed.
     pub fn is_held_back(&self) -> bool {
         self.is_dead_needed() && self.dead.is_stuck()
     }
@@ -456,42 +458,42 @@ impl Store {
             && (alloc.free_bytes() < little || alloc.free_slab_bytes() < LITTLE_BYTES)
     }
 
-    /// Whether what has died makes up much of the pool or may keep the file of an artifact, and a commit would free
-    /// some of it: where nobody writes there is none otherwise.
+    /// Whether a checkpoint would free dead blocks that take much of the pool or may retain an
+    /// artifact's file. An idle pool would not checkpoint otherwise.
     fn is_slimmed_by_commit(&self) -> bool {
         (self.is_wasteful_with_dead() || self.has_artifacts())
             && self.dead.would_free(self.committed.epoch, &self.pins.epochs())
     }
 
-    /// Whether all that died up to `epoch` is free again.
+    /// Whether all blocks that died up to `epoch` have been freed.
     pub(crate) fn is_released(&self, epoch: u64) -> bool {
         self.fallback_epoch >= epoch && !self.dead.awaits(epoch)
     }
 
-    /// Makes up to `budget` places free again that commits have released; says whether there are
-    /// more.
+    /// Frees up to `budget` dead blocks that checkpoints have released. Returns whether more
+    /// remain.
     pub fn recycle_dead(&mut self, budget: usize) -> bool {
         self.recycle(budget);
         self.dead.has_some()
     }
 
-    /// Ends the current epoch for a commit. `None` when nothing has changed since the last one, and
-    /// during a trial.
+    /// Ends the current epoch for a checkpoint. Returns `None` if no checkpoint is due, or during
+    /// speculative execution.
     pub fn seal(&mut self) -> Option<Sealed> {
         if self.is_on_trial() {
             return None;
         }
-        // What finds no room stays in memory for the next commit.
+        // If the pool is full, the updates stay in memory for the next checkpoint.
         let _ = self.settle_catalogue();
         let is_new = self.heap.alloc.epoch_events() > 0
             || !self.sealed.is_empty()
             || self.applied != self.sealed_applied();
-        // What died under the last commit comes back with the next, be that empty, and a file that
-        // is to become shorter waits for two.
+        // Even an empty checkpoint frees the blocks that died in the previous one. Truncating the
+        // file takes two.
         let is_dead_awaited =
             self.is_dead_needed() || self.draining || self.room_wanted || self.reclaim_waits;
-        // The log keeps what the root before lacks: where that takes the room of what is to come, an empty commit
-        // takes its place.
+        // The log retains the entries that the fallback root lacks. If their space is needed, an
+        // empty checkpoint advances the fallback.
         let is_log_awaited = self.room_wanted && self.fallback_applied != self.committed.applied;
         let is_due = is_new
             || self.awaits_cut()
@@ -499,7 +501,7 @@ impl Store {
             || self.dead.is_held() && is_dead_awaited
             || self.is_slimmed_by_commit();
         if !is_due {
-            // No epoch's number is spent on nothing: only commits raise the ceiling above them.
+            // Do not waste epoch numbers: only checkpoints raise the ceiling.
             return None;
         }
         self.end_generation();
@@ -523,10 +525,10 @@ impl Store {
         Some(sealed)
     }
 
-    /// Makes what is there immutable; later writes copy it.
+    /// Makes all current blocks immutable; later writes copy them.
     pub(crate) fn end_generation(&mut self) {
         assert!(!self.is_on_trial(), "what is on trial never lasts");
-        // What finds no room stays in memory for the next generation.
+        // If the pool is full, the updates stay in memory for the next generation.
         let _ = self.settle_catalogue();
         if self.heap.alloc.epoch_events() > 0 {
             self.note_events();
@@ -556,7 +558,7 @@ impl Store {
         self.features & crate::layout::pool::FOURTH_ENGINE != 0
     }
 
-    /// Has entries follow those rules from here on, which include [`Store::fill_limit`].
+    /// Switches to engine version 4, which implies [`Store::fill_limit`].
     pub fn begin_fourth_engine(&mut self) {
         self.fill_limit();
         self.features |= crate::layout::pool::FOURTH_ENGINE;
@@ -568,13 +570,13 @@ impl Store {
         self.features & crate::layout::pool::FIFTH_ENGINE != 0
     }
 
-    /// Has entries follow those rules from here on. They include those of version 4.
+    /// Switches to engine version 5, which implies version 4.
     pub fn begin_fifth_engine(&mut self) {
         self.begin_fourth_engine();
         self.features |= crate::layout::pool::FIFTH_ENGINE;
     }
 
-    /// Holds what is there now for a long read that needs no lock.
+    /// Pins the current state, for a long read without the lock.
     pub fn pin(&mut self) -> Pin {
         if self.heap.alloc.epoch_events() > 0 {
             self.end_generation();
@@ -582,8 +584,8 @@ impl Store {
         self.pin_root(self.root, self.catalogue)
     }
 
-    /// A handle on the data as they are now, for readers while this one is in a long write. It may be read and pinned
-    /// while the pin lives. It must not be written to, and knows nothing of the pool's slabs.
+    /// Returns a read snapshot of the current data, for readers during a long write. It may be read
+    /// and pinned while the returned pin lives. It must not be written, and has no slab state.
     pub fn stand_in(&mut self) -> (Store, Pin) {
         let pin = self.pin();
         let heap = Heap::new(self.mem_arc(), self.heap.alloc.stand_in(), self.heap.epoch);
@@ -603,12 +605,12 @@ impl Store {
         (store, pin)
     }
 
-    /// Holds a root that is sealed: its blocks are not reused while the pin lives.
+    /// Pins a sealed root: its blocks are not reused while the pin lives.
     pub(crate) fn pin_root(&self, root: u64, catalogue: u64) -> Pin {
         self.pin_at(self.heap.epoch - 1, root, catalogue)
     }
 
-    /// Holds what the last commit that was released made durable, and says what that is.
+    /// Pins the last released checkpoint, and returns its superblock.
     pub(crate) fn pin_committed(&self) -> (Pin, &Superblock) {
         let Superblock { epoch, root, snapshots, .. } = self.committed;
         (self.pin_at(epoch, root, snapshots), &self.committed)
@@ -626,9 +628,9 @@ impl Store {
         }
     }
 
-    /// Takes note that a commit is durable: what died before the root it replaced may be reused
-    /// once no reader sees it. False, and nothing is done, when it is a commit of another pool, whose
-    /// place this one took while it was under way.
+    /// Records a durable checkpoint: blocks that died before the previous root become reusable once
+    /// no reader sees them. Returns false, doing nothing, if the checkpoint belongs to a pool that
+    /// this one has replaced.
     pub fn release(&mut self, published: Published) -> bool {
         if published.state.uuid != self.uuid {
             return false;
@@ -646,8 +648,7 @@ impl Store {
         true
     }
 
-    /// Makes up to `budget` places of dead blocks free again: a few with every write, so that no
-    /// commit's worth of them is ever done at once.
+    /// Frees up to `budget` dead blocks. Each write frees a few, to amortize a checkpoint's worth.
     pub(crate) fn recycle(&mut self, budget: usize) {
         if self.heap.kept.len() >= KEPT_AT_ONCE && !self.is_on_trial() {
             let _ = self.enter_kept();
@@ -655,8 +656,8 @@ impl Store {
         self.reuse_dead(budget);
     }
 
-    /// The same before so many bytes are written in chunks. They take more places than a write frees otherwise, and
-    /// the file would grow beside its dead blocks.
+    /// Frees dead blocks before writing `bytes` in chunks. Chunks need more blocks than a write
+    /// normally frees, so the file would otherwise grow despite dead blocks.
     pub(crate) fn recycle_for_chunks(&mut self, bytes: u64) {
         self.reuse_dead(2 * (bytes as usize).div_ceil(crate::layout::pool::CHUNK_BYTES));
     }
@@ -664,7 +665,7 @@ impl Store {
     #[inline]
     fn reuse_dead(&mut self, budget: usize) {
         for _ in 0..budget {
-            // What is known of their slabs lies scattered: it comes while others are being freed.
+            // Slab state is scattered, so prefetch it while freeing other blocks.
             if let Some(block) = self.dead.after(RECYCLED_AHEAD) {
                 self.heap.alloc.prefetch_slab(block);
             }
@@ -673,8 +674,8 @@ impl Store {
             }
             match self.dead.next(&self.heap.mem) {
                 Next::Free(block) => {
-                    // A wrong list would hand out live blocks; leaving the place unused is safe, and
-                    // `check` reports it.
+                    // A wrong list could hand out live blocks. Leaking is safe, and `check` reports
+                    // it.
                     drop(self.heap.alloc.reuse(block));
                 }
                 Next::Held => {}
@@ -683,8 +684,8 @@ impl Store {
         }
     }
 
-    /// Whether the places of a record's blocks are free again soon after it was deleted: not while
-    /// a snapshot sees them, or somebody who holds a root.
+    /// Returns a predicate for whether deleting a record frees space soon. It does not while a
+    /// snapshot, fork or pin sees the record.
     pub fn frees_room(&self, db: Db) -> impl Fn(&Record<'_>) -> bool {
         let oldest = self.pins.held.lock().keys().next().copied().unwrap_or(0);
         let seen_upto =
@@ -706,7 +707,7 @@ fn address_space(capacity_bytes: u64) -> u64 {
     file_bytes(extents) * RESERVE_FACTOR
 }
 
-/// What an operator is told when nobody can say what the snapshots see.
+/// The operator message for unreadable snapshots.
 fn unknown_snapshots(damage: Corrupt) -> String {
     format!(
         "the snapshots cannot be read: {}; the data is served and nothing is written",
@@ -752,8 +753,8 @@ fn create(mem: &Arc<Mem>, options: &PoolOptions) -> Result<()> {
     mem.fence()
 }
 
-/// Creates a pool beside its name and moves it there whole: a pool that exists under its name has
-/// good superblocks, so finding none there means damage and never a creation cut short.
+/// Creates a pool under a temporary name and renames it. A pool under its final name therefore has
+/// valid superblocks, and their absence means corruption rather than an interrupted creation.
 fn create_file(path: &Path, options: &PoolOptions) -> Result<()> {
     let fail = |doing: &str, e| StoreError::io(format!("{doing} {}", path.display()), e);
     let fresh = path.with_extension("new");
@@ -767,7 +768,7 @@ fn create_file(path: &Path, options: &PoolOptions) -> Result<()> {
     rename_durably(&fresh, path).map_err(|e| fail("creating the pool", e))
 }
 
-/// Gives `from` the name `to`, in the same directory, and syncs that.
+/// Renames a file within a directory, and syncs the directory.
 pub(crate) fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::rename(from, to)?;
     let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());

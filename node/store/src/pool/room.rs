@@ -1,31 +1,31 @@
-//! What a pool has room for, as whoever proposes operations asks it.
+//! Free-space queries for admission control.
 
 use super::Store;
 use crate::alloc::room::{Demand, RoomLeft, Spare};
 use crate::error::{Result, StoreError};
 use crate::layout::pool::{EXTENT, dropped, root, snapshot};
 
-/// Snapshots that an entry may take at most, and what the blocks of one and what it leaves take.
+/// Maximum snapshots that one entry may take. `SNAPSHOT_BYTES` covers one snapshot's block and its
+/// garbage.
 const SNAPSHOTS_MORE: u64 = 256 + 64;
 const SNAPSHOT_BYTES: u64 = 512;
-/// The part of the limit that is hardly worth a word.
+/// The limit divided by this counts as negligible.
 const LITTLE_PART: u64 = 64;
 
 impl Store {
-    /// Whether operations that take `demand` at most find room in free slabs alone, and what is
-    /// `spare` is left then. Parts of the pool that were not looked at yet count as full.
+    /// Whether `demand` fits in free slabs alone and leaves the `spare` reserve. Unloaded extents
+    /// count as full.
     #[inline]
     pub fn has_plenty(&self, demand: &Demand, spare: Spare) -> bool {
         self.heap.alloc.has_plenty(demand, spare)
     }
 
-    /// What there is room for.
+    /// Returns the free space.
     pub fn room_left(&self) -> RoomLeft {
         self.heap.alloc.room_left()
     }
 
-    /// Looks at more of the pool until `demand` finds room or all of it is known; says whether it
-    /// does.
+    /// Loads extents until `demand` fits or all are loaded. Returns whether it fits.
     ///
     /// # Errors
     /// [`crate::StoreError::Corrupt`] when the records of an extent are corrupt.
@@ -34,18 +34,18 @@ impl Store {
         self.heap.alloc.look_for_room(demand, spare, is_over_limit)
     }
 
-    /// What an entry takes at most for the catalogue of snapshots, whatever it does: what has died
-    /// is entered under the newest one, one may be dropped, or all be dropped by a rollback.
+    /// Maximum space that any entry needs for the snapshot catalog: to record retained blocks, drop
+    /// one snapshot, or drop all in a rollback.
     pub fn demand_of_snapshots(&self) -> Demand {
         let lengths = self.catalogue_lengths();
         let mut sum =
             lengths.into_iter().map(Demand::of_block).fold(Demand::default(), Demand::and);
-        // A rollback marks what waits to be sorted.
+        // A rollback rewrites the pending garbage blocks.
         sum.bytes += self.chains.garbage * Demand::of_block(snapshot::GARBAGE_LEN).bytes;
         sum
     }
 
-    /// No less than [`demand_of_snapshots`](Self::demand_of_snapshots), without a look at them.
+    /// A cheap upper bound on [`demand_of_snapshots`](Self::demand_of_snapshots).
     #[inline]
     pub fn demand_at_a_glance(&self) -> Demand {
         if self.catalogue == 0 {
@@ -57,14 +57,14 @@ impl Store {
         Demand::of_any_size(snapshots_bytes + garbage_bytes + kept_bytes)
     }
 
-    /// What dropping databases takes at most.
+    /// Maximum space needed to drop databases.
     pub fn demand_of_drop() -> Demand {
         let page = Demand::of_block(dropped::LEN);
         Demand::of_block(root::LEN).and(page).and(page).and(page)
     }
 
-    /// `demand` with what it takes to enter under a snapshot what dies instead of being free: a
-    /// word, and what a page has beside those, for each block of 32 bytes at the least.
+    /// Adds the dead-list space needed under a snapshot to `demand`: a word plus page overhead per
+    /// block, of at least 32 bytes.
     pub fn demand_with_kept(&self, demand: Demand) -> Demand {
         if self.heap.keep_upto == 0 || demand.bytes == 0 {
             return demand;
@@ -74,74 +74,75 @@ impl Store {
         demand.and(pages)
     }
 
-    /// Bytes of the blocks that live, are kept, or have died in this generation. A trial takes what this grows by.
+    /// Bytes of blocks that are live, retained, or dead in this generation. Its increase measures a
+    /// speculative execution's demand.
     pub fn taken_bytes(&self) -> u64 {
         let usage = self.usage();
         usage.live_bytes + usage.kept_bytes + self.epoch_dead_bytes()
     }
 
-    /// Bytes that neither the data nor snapshots take of the pool.
+    /// Capacity used by neither live data nor snapshots.
     pub fn free_bytes(&self) -> u64 {
         let usage = self.usage();
         usage.capacity_bytes.saturating_sub(usage.live_bytes + usage.kept_bytes)
     }
 
-    /// Whether there is little room in the pool for what snapshots keep, and the limit admits more data.
+    /// Whether snapshots retain more than the pool has free, while the limit would admit more data.
     pub fn is_filled_by_snapshots(&self) -> bool {
         self.room_for(self.limit_bytes() / LITTLE_PART)
             && self.usage().kept_bytes > self.free_bytes()
     }
 
-    /// Says whether keys are evicted for room. Then room for deletes is lent beside snapshots too.
+    /// Sets whether keys are evicted to free space. If so, deletes get emergency space even while
+    /// snapshots exist.
     pub fn set_is_cache(&mut self, is_cache: bool) {
         self.heap.alloc.is_cache = is_cache;
     }
 
-    /// Has commits free what has died as soon as they can, be there little room or much.
+    /// Makes checkpoints free dead blocks as early as possible, regardless of free space.
     pub fn want_room(&mut self, wanted: bool) {
         self.room_wanted = wanted;
     }
 
-    /// Has evacuation leave alone what operations will take that are agreed on and not applied yet.
+    /// Reserves space from compaction for committed operations that are not yet applied.
     pub fn promise(&mut self, demand: &Demand) {
         self.heap.alloc.promised_bytes = demand.bytes;
     }
 
-    /// Says whether what is written from here on was agreed on, and must find room: the pool may then
-    /// grow to twice what it is allowed, until evacuation gives that back.
+    /// Sets whether the following writes are committed and must not run out of space. If so, the
+    /// pool may grow to twice its capacity until compaction shrinks it.
     pub fn set_agreed(&mut self, is_agreed: bool) {
         self.heap.alloc.is_agreed = is_agreed;
     }
 
-    /// Asks the medium for the room that should be set aside on it, if some is missing. Some always
-    /// should be: what was agreed on must not find the disk full in its middle.
+    /// Tops up the preallocated storage, which keeps a committed operation from hitting a full disk
+    /// midway.
     pub fn ask_medium(&mut self) {
         self.heap.alloc.set_aside();
     }
 
-    /// Whether some is missing.
+    /// Whether the preallocation is incomplete.
     pub fn lacks_medium(&self) -> bool {
         self.heap.alloc.lacks_aside()
     }
 
-    /// Whether the medium has no room for the pool to grow into.
+    /// Whether the storage is too full for the pool to grow.
     #[inline]
     pub fn refuses_to_grow(&self) -> bool {
         self.heap.alloc.refuses_to_grow()
     }
 
-    /// What the medium said when it had no room for the pool to grow into; until it has some, what is
-    /// there is all that there is.
+    /// Returns the storage's out-of-space error, if any. The pool cannot grow until it clears.
     pub fn medium_refusal(&self) -> Option<StoreError> {
         self.heap.alloc.medium_refusal()
     }
 
-    /// Whether the medium may have room for twice what the pool is allowed.
+    /// Whether the pool may be able to grow to twice its capacity.
     pub fn can_exceed(&self) -> bool {
         !self.refuses_to_grow() && self.capacity_bytes_max() / 2 >= self.usage().capacity_bytes
     }
 
-    /// Bytes of extents beyond what the pool is allowed.
+    /// Bytes of extents beyond the capacity.
     pub fn excess_bytes(&self) -> u64 {
         let alloc = &self.heap.alloc;
         alloc.extents().saturating_sub(alloc.extents_allowed()) * EXTENT

@@ -1,4 +1,4 @@
-//! Superblocks: which root is live, and what is known apart from it.
+//! Superblocks: the current root and the pool's metadata.
 
 use crate::error::{Corrupt, Result, StoreError};
 use crate::layout::pool::{
@@ -33,12 +33,12 @@ pub struct Superblock {
     pub voids: Vec<(u64, u64)>,
 }
 
-/// What one copy turned out to be.
+/// The result of decoding one superblock copy.
 #[derive(Debug)]
 pub enum Copy {
-    /// It reads well.
+    /// A valid copy.
     Good(Box<Superblock>),
-    /// It does not, for this reason.
+    /// An invalid copy, with the reason.
     Bad(String),
 }
 
@@ -170,8 +170,8 @@ impl Superblock {
         Ok(())
     }
 
-    /// Writes this superblock to copy `copy` and makes it durable: it alone, for what it says is so
-    /// only after a fence of all that was stored before.
+    /// Writes this superblock to copy `copy` and syncs only that. The caller must first fence
+    /// everything that it references.
     ///
     /// # Errors
     /// [`StoreError::Io`] when the medium failed; the copy may then be torn, the other is whole.
@@ -181,8 +181,8 @@ impl Superblock {
         Superblock::fence(mem, copy)
     }
 
-    /// Makes copy `copy` durable as it is stored. It is stored once more: a page whose sync has failed
-    /// before passes for one that the disk has.
+    /// Makes copy `copy` durable unchanged. It is stored again, because the kernel treats a page
+    /// whose sync failed as clean.
     ///
     /// # Errors
     /// As [`Superblock::write`].
@@ -200,24 +200,24 @@ impl Superblock {
     }
 }
 
-/// A superblock copy as it lies in its file, for people.
+/// A superblock copy as stored, for display.
 #[derive(Debug)]
 pub struct CopyLook {
-    /// Where it lies, in bytes.
+    /// Its file offset.
     pub offset: u64,
-    /// The format's version that it names, whatever else is wrong with it.
+    /// Its format version field, even if the copy is invalid.
     pub version: u32,
     /// Its feature masks: compat, incompat, ro_compat.
     pub features: [u32; 3],
-    /// What it says.
+    /// Its decoded contents.
     pub content: Copy,
 }
 
-/// How often a copy is read that a running node may be writing just then.
+/// Read attempts per copy, since a running node may be writing it.
 const LOOKS: usize = 5;
 
-/// Reads both superblock copies of the pool at `path`, a file or a device, O(1) and without taking it
-/// over, so that a node may have it open meanwhile.
+/// Reads both superblock copies of the pool file or device at `path`, in O(1) and without locking,
+/// so a node may have it open.
 ///
 /// # Errors
 /// [`StoreError::Io`], [`StoreError::Newer`].
@@ -279,7 +279,7 @@ pub struct Chosen {
     pub superblock: Superblock,
     /// 0 or 1.
     pub copy: usize,
-    /// Why the other copy was not used, when it is damaged: a torn commit, or worse.
+    /// Why the other copy is invalid, if it is: a torn checkpoint or corruption.
     pub other_is_bad: Option<String>,
 }
 

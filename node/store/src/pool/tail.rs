@@ -1,32 +1,30 @@
-//! The end of the file: free extents there are given back to the file system.
+//! Shrinks the file by returning free extents at its end to the file system.
 //!
-//! 1. The writer lets go of the free extents at the end ([`Store::cut_tail`]); free means that no
-//!    committed root, fall-back root or pin sees anything in them. From here on nothing is allocated
-//!    there, unless the pool grows again: over extents that a superblock still counts, whose newest
-//!    records say that they are empty, or over others, whose records it wipes first.
-//! 2. Two commits later both superblocks say that the pool ends before them, and the committer has
-//!    no more events in them. A crash until then finds a file that is as long as either superblock
-//!    says, or longer.
-//! 3. The file is cut, a piece at a time ([`Store::shrink_some`]). It does not matter whether a crash
-//!    leaves it long or short: what lies behind the extents that a superblock counts means nothing.
+//! 1. The writer drops the free tail extents ([`Store::cut_tail`]); free means invisible to the
+//!    checkpointed root, the fallback root and all pins. Nothing is allocated there unless the pool
+//!    regrows: either over extents that a superblock still includes, whose newest records say that
+//!    they are empty, or over others, whose records it zeroes first.
+//! 2. Two checkpoints later, neither superblock includes them and the checkpointer has no events
+//!    for them. A crash until then finds a file at least as long as either superblock says.
+//! 3. The file is truncated in steps ([`Store::shrink_some`]). A crash may leave either length,
+//!    since bytes past a superblock's extents are ignored.
 
 use super::Store;
 use crate::error::Result;
 use crate::layout::pool::{EXTENT, file_bytes};
 
-/// No longer than this under one hold of the lock.
+/// Maximum bytes truncated per lock acquisition.
 const CUT_BYTES: u64 = EXTENT;
 
 impl Store {
-    /// Lets go of free extents at the end when the file is much longer than it need be, or longer
-    /// than it may be.
+    /// Drops free tail extents if the file is much longer than needed, or over capacity.
     pub(crate) fn cut_tail(&mut self) {
         if self.heap.alloc.cut_tail() {
             self.cut_epoch = self.heap.epoch;
         }
     }
 
-    /// Bytes of the file behind the last extent.
+    /// File bytes past the last extent.
     fn surplus_bytes(&self) -> u64 {
         let media = self.heap.mem.media();
         if !media.can_shrink() {
@@ -35,19 +33,19 @@ impl Store {
         media.len().saturating_sub(file_bytes(self.heap.alloc.extents()))
     }
 
-    /// Whether the file may not be cut before two more commits, empty ones too.
+    /// Whether truncation is waiting for up to two more checkpoints, which may be empty.
     pub(super) fn awaits_cut(&self) -> bool {
         self.fallback_epoch < self.cut_epoch
             && self.cut_epoch != u64::MAX
             && self.surplus_bytes() > 0
     }
 
-    /// Gives some of the file's end back to the file system, if commits allow it by now; says whether
-    /// there is more to give back at once.
+    /// Truncates part of the file's tail, if checkpoints allow it. Returns whether more can be
+    /// truncated right away.
     ///
     /// # Errors
-    /// [`crate::StoreError::Io`] when the file could not be cut. It stays as long as it is, which
-    /// harms nothing; that is not tried again before more extents have become free.
+    /// [`crate::StoreError::Io`] if truncation fails. That is harmless, and is not retried until
+    /// more extents are freed.
     pub fn shrink_some(&mut self) -> Result<bool> {
         let surplus = self.surplus_bytes();
         if surplus == 0 || self.fallback_epoch < self.cut_epoch || self.is_on_trial() {

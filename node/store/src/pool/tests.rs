@@ -24,7 +24,7 @@ fn write(store: &mut Store, committer: &mut Committer, name: &[u8]) {
     store.release(committer.commit(sealed).unwrap());
 }
 
-/// What a kill leaves opens, holds what was committed, and is sound.
+/// Asserts that the pool reopens after a kill, has the checkpointed keys, and passes a check.
 fn reopens(mem: Arc<Mem>, names: &[&[u8]]) {
     let (mut store, mut committer, _) = Store::open(mem.clone(), &OPTIONS).unwrap();
     for name in names {
@@ -49,7 +49,7 @@ fn an_idle_pool_uses_no_epochs() {
     reopens(mem, &[b"a"]);
 }
 
-/// Commits while there is reason to; says how often.
+/// Checkpoints until none is due. Returns the count.
 fn settle(store: &mut Store, committer: &mut Committer) -> usize {
     let commits = std::iter::from_fn(|| {
         let sealed = store.seal()?;
@@ -79,7 +79,7 @@ fn a_commit_raises_the_ceiling_before_it_is_near() {
     for ahead in [0, 1, EPOCHS_AHEAD / 2 - 1, EPOCHS_AHEAD / 2] {
         let (mem, mut store, mut committer) = pool();
         write(&mut store, &mut committer, b"a");
-        // However it came there.
+        // Force the epoch close to the ceiling.
         store.heap.epoch = store.committed.ceiling - ahead;
         store.heap.mem.set_now(store.heap.epoch);
         write(&mut store, &mut committer, b"b");
@@ -104,7 +104,7 @@ fn no_epoch_above_the_ceiling_is_committed() {
     }
 }
 
-/// The copies of the records of all slabs, as they lie in the pool.
+/// Returns both stored record copies of every slab.
 fn records(mem: &Mem, extents: u64) -> Vec<[Vec<u8>; 2]> {
     let copy = |slab, copy| mem.bytes(record_at(slab, copy), RECORD).unwrap().to_vec();
     (0..extents * SLABS_PER_EXTENT).map(|slab| [copy(slab, 0), copy(slab, 1)]).collect()
@@ -125,8 +125,8 @@ fn fill(store: &mut Store, byte: u8) {
     }
 }
 
-/// Has a full pool emptied, and the extents at its end let go of before any superblock says so.
-/// Returns how many those count.
+/// Fills and empties a pool, then drops its tail extents before any superblock records that.
+/// Returns the superblocks' extent count.
 fn fill_and_let_go(store: &mut Store, committer: &mut Committer) -> u64 {
     fill(store, b'v');
     write(store, committer, b"a");
@@ -150,8 +150,8 @@ fn fill_and_let_go(store: &mut Store, committer: &mut Committer) -> u64 {
     store.heap.alloc.counted_extents
 }
 
-/// The extents are let go of and taken back before any superblock says so. Of what that wrote, a
-/// crash keeps the pages with the newer copies of the records and not those with the older.
+/// Extents are dropped and restored before any checkpoint. A crash then persists writes to the
+/// newer record copies but not to the older ones.
 #[test]
 fn extents_that_come_back_within_an_epoch_bring_no_old_bitmaps_back() {
     let (mem, mut store, mut committer) = pool();
@@ -171,7 +171,8 @@ fn extents_that_come_back_within_an_epoch_bring_no_old_bitmaps_back() {
     reopens(mem, &[b"a"]);
 }
 
-/// As after a kill before what had died was entered: it was counted, and nothing ever takes it off.
+/// Simulates a kill before retained blocks were recorded: they were counted, and would never be
+/// subtracted.
 #[test]
 fn nothing_counts_as_kept_when_no_snapshot_is_left() {
     let (mem, mut store, mut committer) = pool();
@@ -194,8 +195,8 @@ fn nothing_counts_as_kept_when_no_snapshot_is_left() {
     reopens(mem, &[b"a", b"b", b"c", b"d"]);
 }
 
-/// On DAX a range is given its space by zeros written through the file: of the copies of a record that
-/// they reach a power cut might keep the older as it was.
+/// On DAX, space is allocated by writing zeros. If those covered a record, a power loss could leave
+/// only its older copy.
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn growing_over_extents_that_are_taken_back_leaves_their_records_as_they_are() {

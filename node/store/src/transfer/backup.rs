@@ -1,9 +1,8 @@
-//! A pool as it is kept outside of any node: a header, the head and the chunks of a transfer, and an
-//! end mark, which only a whole backup has. The pools of several shards stand in one such frame together.
+//! Backup files: a header, a transfer's head and chunks, and a trailer that marks the backup as
+//! complete. The pools of several shards are wrapped in one outer frame.
 //!
-//! [`BackupWriter`] makes the bytes of one pool piece by piece, for whoever sends or keeps them, and
-//! [`FrameWriter`] the frame around those of several; [`BackupReader`] reads either from anywhere, judging
-//! each piece before it hands it on.
+//! [`BackupWriter`] encodes one pool incrementally, and [`FrameWriter`] the outer frame.
+//! [`BackupReader`] reads either from any source, validating each part before returning it.
 
 use super::chunk;
 use super::{Export, Head, TransferError, half, word};
@@ -17,14 +16,14 @@ use std::io::{self, ErrorKind, Read};
 /// The bytes of an artifact that a reader holds at once.
 const ARTIFACT_PIECE_BYTES: u64 = 1 << 20;
 
-/// What a backup says of itself.
+/// A backup's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupAbout {
-    /// Drawn for it alone.
+    /// A unique random id.
     pub id: [u8; 16],
     /// The build that wrote it.
     pub written_by: String,
-    /// When it was begun, in milliseconds since 1970.
+    /// Start time, in ms since the Unix epoch.
     pub begun_ms: u64,
     /// The last log entry in it.
     pub applied: (Term, LogIndex),
@@ -34,16 +33,16 @@ pub struct BackupAbout {
     pub keys: u64,
     /// Bytes that the live data take in a pool.
     pub live_bytes: u64,
-    /// In how many chunks it comes.
+    /// Number of chunks.
     pub chunks: u64,
-    /// Over how many shards the data are spread, each with a pool of its own; 0: there is one pool.
+    /// Number of shards, each with its own pool; 0 for a single pool.
     pub shards: u64,
     /// How many artifacts follow the pools.
     pub artifacts: u64,
 }
 
 impl BackupAbout {
-    /// Of the pool that `export` holds; the rest is the caller's to say.
+    /// Builds the header for an export.
     pub fn of(export: &Export, id: [u8; 16], written_by: &str, begun_ms: u64) -> BackupAbout {
         let (view, state) = (export.view(), export.head().state());
         let keys = view.all_keys();
@@ -99,10 +98,10 @@ impl BackupAbout {
         bytes
     }
 
-    /// Reads those.
+    /// Decodes a header.
     ///
     /// # Errors
-    /// They are corrupt, or a newer build's.
+    /// If it is corrupt or from a newer build.
     pub fn decode(bytes: &[u8; header::LEN]) -> Result<BackupAbout, BackupError> {
         let mut plain = *bytes;
         plain[header::CRC..header::CRC + 4].fill(0);
@@ -143,7 +142,7 @@ impl BackupAbout {
     }
 }
 
-/// What an end mark says of all before it.
+/// Running length and checksum, for the trailer.
 #[derive(Clone, Debug, Default)]
 struct Sum {
     bytes: u64,
@@ -156,7 +155,7 @@ impl Sum {
         self.bytes += bytes.len() as u64;
     }
 
-    /// The end mark behind so many parts.
+    /// Encodes the trailer after `parts` parts.
     fn end(mut self, parts: u64) -> [u8; end::LEN] {
         let mut mark = [0; end::LEN];
         mark[..8].copy_from_slice(&end::MAGIC);
@@ -168,7 +167,7 @@ impl Sum {
     }
 }
 
-/// Makes a backup's bytes: what each call appends follows what the one before did.
+/// Encodes one pool's backup. Each call appends the next bytes.
 #[derive(Clone, Debug)]
 pub struct BackupWriter {
     chunks: u64,
@@ -176,7 +175,7 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins one of the pool whose head this is.
+    /// Starts a backup, appending its header and the pool's head.
     pub fn begin(about: &BackupAbout, head: &Head, out: &mut Vec<u8>) -> BackupWriter {
         let mut writer = BackupWriter { chunks: 0, sum: Sum::default() };
         writer.append(&about.encode(), out);
@@ -191,7 +190,7 @@ impl BackupWriter {
         self.chunks += 1;
     }
 
-    /// Appends the end, after the last chunk.
+    /// Appends the trailer, after the last chunk.
     pub fn end(mut self, out: &mut Vec<u8>) {
         self.append(&0u32.to_le_bytes(), out);
         out.extend_from_slice(&self.sum.end(self.chunks));
@@ -203,8 +202,8 @@ impl BackupWriter {
     }
 }
 
-/// Makes what stands around the pools of several shards, which are written as if each were alone; or around a
-/// backup and its artifacts.
+/// Encodes the outer frame around several single-pool backups, or around a backup and its
+/// artifacts.
 #[derive(Clone, Debug)]
 pub struct FrameWriter {
     parts: u64,
@@ -212,14 +211,14 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Begins a backup; the first bytes of it.
+    /// Starts a frame and returns its header.
     pub fn begin(about: &BackupAbout) -> (FrameWriter, Vec<u8>) {
         let (mut writer, header) = (FrameWriter { parts: 0, sum: Sum::default() }, about.encode());
         writer.sum.add(&header);
         (writer, header.to_vec())
     }
 
-    /// What stands before the pool of a shard.
+    /// Returns the prefix for a shard's pool.
     pub fn shard(&mut self, shard: ShardId) -> [u8; 4] {
         let number = shard.0.to_le_bytes();
         self.parts += 1;
@@ -227,19 +226,19 @@ impl FrameWriter {
         number
     }
 
-    /// The bytes that stand before those of an artifact.
+    /// Returns the prefix for an artifact.
     pub fn artifact(&mut self, artifact: &Artifact) -> [u8; Artifact::BYTES] {
         self.parts += 1;
         self.sum.add(&artifact.encode());
         artifact.encode()
     }
 
-    /// Takes note of what follows: a piece of that pool's backup, or of that artifact.
+    /// Adds a chunk of the current pool or artifact to the running checksum.
     pub fn pass(&mut self, piece: &[u8]) {
         self.sum.add(piece);
     }
 
-    /// The end, behind the last pool.
+    /// Returns the trailer.
     pub fn end(self) -> Vec<u8> {
         self.sum.end(self.parts).to_vec()
     }
@@ -249,27 +248,27 @@ impl FrameWriter {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// It is something else.
+    /// The input is not a backup.
     Other,
     /// A newer build wrote it.
     Newer {
-        /// Which.
+        /// The build that wrote it.
         written_by: String,
-        /// In what format.
+        /// Its format.
         found: String,
-        /// What this build reads.
+        /// The format that this build supports.
         known: String,
     },
-    /// It ends before its end mark.
+    /// The backup is truncated.
     CutShort {
         /// Where it ends.
         bytes: u64,
     },
-    /// What stands there is not what was written.
+    /// The backup is corrupt.
     Damaged {
-        /// What it is.
+        /// The corrupt part.
         what: String,
-        /// The byte at which that begins.
+        /// Its byte offset.
         at: u64,
     },
     /// The system could not read it.
@@ -334,7 +333,7 @@ struct Pool {
 }
 
 impl<R: Read> BackupReader<R> {
-    /// Reads what stands before the chunks.
+    /// Reads the headers before the first chunk.
     ///
     /// # Errors
     /// [`BackupError`]: it is no backup, or not one for this build.
@@ -359,17 +358,17 @@ impl<R: Read> BackupReader<R> {
         Ok(BackupReader { source, about, pool, chunk: Vec::new(), pools: 1 })
     }
 
-    /// What it says of itself.
+    /// The backup's header.
     pub fn about(&self) -> &BackupAbout {
         &self.about
     }
 
-    /// Which pool comes.
+    /// The current pool's head.
     pub fn head(&self) -> &Head {
         &self.pool.head
     }
 
-    /// Whose pool that is.
+    /// The current pool's shard.
     pub fn shard(&self) -> ShardId {
         self.pool.shard
     }
@@ -379,8 +378,8 @@ impl<R: Read> BackupReader<R> {
         self.source.bytes()
     }
 
-    /// The pool's next chunk, found to be whole, with its number; None once all of the pool was read, and
-    /// its end mark fits.
+    /// Returns the pool's next verified chunk and its number, or `None` once the pool's trailer is
+    /// verified.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -401,7 +400,7 @@ impl<R: Read> BackupReader<R> {
             return Ok(None);
         }
         let damaged = || BackupError::damaged(format!("chunk {number}"), at);
-        // Before so much room is taken for it.
+        // Validate before allocating.
         if len > transfer::chunk::MAX || number >= self.pool.about.chunks {
             return Err(damaged());
         }
@@ -417,8 +416,8 @@ impl<R: Read> BackupReader<R> {
         Ok(Some((number, &self.chunk[..])))
     }
 
-    /// Goes on to the next shard's pool, once all of the last one was read; false behind the last, when the
-    /// pools have their end mark.
+    /// Advances to the next shard's pool; the current one must be fully read. Returns false after
+    /// the last, once the frame's trailer is verified.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -438,8 +437,9 @@ impl<R: Read> BackupReader<R> {
         self.source.end_pools().map(|()| false)
     }
 
-    /// Reads the artifacts behind the last pool, and the end of the backup. `put` gets each piece with its offset, an
-    /// empty artifact as one piece, and the last piece only once the artifact is found to be whole.
+    /// Reads the artifacts after the last pool, and the trailer. `put` receives each chunk with its
+    /// offset. An empty artifact is one chunk, and the last chunk is passed only after the
+    /// artifact's checksum is verified.
     ///
     /// # Errors
     /// [`BackupError`], or that of `put`.
@@ -486,7 +486,7 @@ fn read_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupErr
     BackupAbout::decode(&first)
 }
 
-/// Reads a header that stands within a backup.
+/// Reads a nested header.
 fn read_inner_header<R: Read>(source: &mut Source<R>) -> Result<BackupAbout, BackupError> {
     let at = source.bytes();
     read_header(source).map_err(|error| match error {
@@ -540,7 +540,7 @@ fn read_pool<R: Read>(
     read_head(source, shard, about, at + 4)
 }
 
-/// Reads the end mark behind so many parts, which begins at that byte.
+/// Reads and verifies the trailer at offset `at`, after `parts` parts.
 fn read_end<R: Read>(
     source: &mut Source<R>,
     at: u64,
@@ -556,14 +556,14 @@ fn read_end<R: Read>(
     }
 }
 
-/// Where a backup is read from, and what has been.
+/// A backup's input, with running checksums.
 struct Source<R> {
     from: R,
-    /// Of the pool that is being read; of all, where there is one.
+    /// Covers the current pool, which in a single-pool backup is everything.
     pool: Sum,
-    /// Of all, where there are several.
+    /// Covers the frame of a multi-shard backup.
     frame: Option<Sum>,
-    /// Of all, until the artifacts come, where there are some.
+    /// Covers a backup with artifacts, until those are read.
     outer: Option<Sum>,
 }
 
@@ -572,7 +572,7 @@ impl<R: Read> Source<R> {
         self.outer.as_ref().or(self.frame.as_ref()).unwrap_or(&self.pool).bytes
     }
 
-    /// Fills `into`, or says that the backup is over.
+    /// Fills `into`, or reports truncation.
     fn read(&mut self, into: &mut [u8]) -> Result<(), BackupError> {
         let mut filled = 0;
         while filled < into.len() {

@@ -1,5 +1,4 @@
-//! The bytes of a chunk: put together by the sender, judged whole by the receiver before it writes
-//! any of them.
+//! Chunk encoding. The receiver validates a whole chunk before writing any of it.
 
 use super::{Result, TransferError, half, word};
 use crate::alloc::record::{self, Bits};
@@ -22,7 +21,7 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// An empty chunk, with room for all that may go into it.
+    /// An empty chunk with maximum capacity.
     pub(super) fn new(number: u64) -> Builder {
         let mut bytes = Vec::with_capacity(chunk::MAX);
         bytes.resize(chunk::BODY, 0);
@@ -67,7 +66,7 @@ impl Builder {
     }
 }
 
-/// Where the blocks of a slab that `bits` names lie.
+/// Offsets of the slab's blocks that are set in `bits`.
 fn places(slab: u64, class: u8, bits: &Bits) -> impl Iterator<Item = u64> + use<'_> {
     let (first, bytes) = (slab_at(slab), u64::from(CLASS_BYTES[class as usize]));
     bits.iter().enumerate().flat_map(move |(index, &word)| {
@@ -82,25 +81,25 @@ fn places(slab: u64, class: u8, bits: &Bits) -> impl Iterator<Item = u64> + use<
     })
 }
 
-/// A slab in a chunk that was found whole.
+/// A slab in a validated chunk.
 pub(super) struct Slab<'a> {
     /// Which slab of the pool.
     pub(super) slab: u64,
     /// Its class.
     pub(super) class: u8,
-    /// The blocks that came.
+    /// Bitmap of the received blocks.
     pub(super) bits: Bits,
     blocks: &'a [u8],
 }
 
 impl<'a> Slab<'a> {
-    /// Its blocks, each with its place.
+    /// Its blocks, each with its offset.
     pub(super) fn blocks(&self) -> impl Iterator<Item = (u64, &'a [u8])> + use<'_, 'a> {
         let bytes = usize::from(CLASS_BYTES[self.class as usize]);
         places(self.slab, self.class, &self.bits).zip(self.blocks.chunks_exact(bytes))
     }
 
-    /// The first of its blocks whose checksum does not fit.
+    /// Offset of the first block with a bad checksum.
     pub(super) fn first_unsound(&self) -> Option<u64> {
         self.blocks().find(|(at, block)| !is_sound(*at, block)).map(|(at, _)| at)
     }

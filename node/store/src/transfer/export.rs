@@ -12,8 +12,8 @@ use crate::persist::Mem;
 use crate::pool::{Pin, Store};
 use std::sync::Arc;
 
-/// A pool as of its last commit, held for sending: its blocks are not reused while this lives, so
-/// whoever sends slowly holds the space of what dies meanwhile.
+/// A pool's last checkpoint, pinned for sending. Its blocks are not reused while this lives, so a
+/// slow transfer retains the blocks that die meanwhile.
 pub struct Export {
     pin: Pin,
     head: Head,
@@ -28,7 +28,7 @@ pub struct Chunk {
 }
 
 impl Store {
-    /// Holds what the last commit made durable, to send it to another node. O(1).
+    /// Pins the last checkpoint for a snapshot transfer, in O(1).
     pub fn export(&self) -> Export {
         let (pin, state) = self.pin_committed();
         let head = Head::of(state);
@@ -37,7 +37,7 @@ impl Store {
 }
 
 impl Export {
-    /// What is sent first.
+    /// The head, which is sent first.
     pub fn head(&self) -> &Head {
         &self.head
     }
@@ -47,8 +47,8 @@ impl Export {
         self.pin.view()
     }
 
-    /// Begins chunk `number`; `None` behind the last one. Needs no lock, and has what lies in it
-    /// read, so that gathering it under one waits for no disk.
+    /// Starts chunk `number`, or returns `None` past the last. Needs no lock, and faults in the
+    /// chunk's pages so that gathering under the lock does not wait for the disk.
     pub fn begin(&self, number: u64) -> Option<Chunk> {
         if number >= self.head.chunks() {
             return None;
@@ -58,8 +58,8 @@ impl Export {
         Some(Chunk { next_slab: slabs.start, end: slabs.end, builder: Builder::new(number) })
     }
 
-    /// Copies another slab of the chunk, 64 KiB at most, out of the store that this was made of;
-    /// says whether there are more. The store may be let go of between the slabs.
+    /// Copies the chunk's next slab, at most 64 KiB, from the exported store. Returns whether more
+    /// remain. The store's lock may be released between calls.
     ///
     /// # Errors
     /// [`TransferError::Replaced`] when it is another store; [`TransferError::Store`] when a slab
@@ -75,10 +75,10 @@ impl Export {
         Ok(chunk.next_slab < chunk.end)
     }
 
-    /// The chunk as it is sent, its blocks verified. Needs no lock.
+    /// Verifies the chunk's blocks and returns its encoding. Needs no lock.
     ///
     /// # Errors
-    /// [`TransferError::Store`] when a block is corrupt: what is sent must be whole.
+    /// [`TransferError::Store`] if a block is corrupt.
     pub fn seal(&self, chunk: Chunk) -> Result<Vec<u8>> {
         let number = chunk.end / SLABS_PER_CHUNK - 1;
         let bytes = chunk.builder.finish(self.head_crc);
@@ -94,7 +94,7 @@ impl Export {
         Ok(bytes)
     }
 
-    /// Chunk `number`, gathered in one go; `None` behind the last one. A node that serves others
+    /// Chunk `number`, gathered in one go; `None` past the last. A node that serves others
     /// meanwhile gathers slab by slab.
     ///
     /// # Errors
@@ -109,8 +109,8 @@ impl Export {
         self.pin.mem()
     }
 
-    /// Blocks of later epochs are none of the root's; among the earlier ones are some that have died
-    /// already, which the receiver finds out.
+    /// Skips blocks of later epochs. Some older blocks are already dead; the receiver detects
+    /// those.
     fn gather_slab(&self, store: &Store, chunk: &mut Chunk) -> Result<()> {
         let slab = chunk.next_slab;
         let Some((class, mut bits)) = store.heap.alloc.slab_in_use(slab)? else { return Ok(()) };
@@ -119,7 +119,7 @@ impl Export {
         chunk.builder.add(slab, class, &bits, |at| self.mem().bytes(at, bytes as usize))
     }
 
-    /// Takes what was born after the commit out of `bits`.
+    /// Clears the bits of blocks born after the checkpoint.
     fn keep_older(&self, slab: u64, bytes: u64, bits: &mut Bits) -> Result<()> {
         for (index, word) in bits.iter_mut().enumerate() {
             let mut left = *word;

@@ -1,4 +1,4 @@
-//! What is sent before the chunks.
+//! The head of a transfer, sent before the chunks.
 
 use super::{Result, TransferError, half};
 use crate::layout::pool::{
@@ -9,16 +9,17 @@ use crate::pool::{Copy, Superblock};
 use cairn_protocol::ids::{Epoch, LogIndex, Term};
 use std::path::Path;
 
-/// Which pool is sent, as of which commit.
+/// Identifies the pool and checkpoint being sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     state: Superblock,
-    /// Of the superblock as its sender wrote it, whose features may be others than this build's.
+    /// CRC of the superblock as the sender encoded it, possibly with other features than this
+    /// build's.
     crc: u32,
 }
 
 impl Head {
-    /// The head of a pool whose last commit's superblock is `state`.
+    /// Builds the head from a checkpoint's superblock.
     pub(super) fn of(state: &Superblock) -> Head {
         let state =
             Superblock { sequence: 0, ceiling: state.epoch, voids: Vec::new(), ..state.clone() };
@@ -37,7 +38,7 @@ impl Head {
         bytes
     }
 
-    /// Reads what a peer sent.
+    /// Decodes a head from a peer.
     ///
     /// # Errors
     /// [`TransferError::Damaged`], [`TransferError::Newer`].
@@ -64,7 +65,7 @@ impl Head {
         Ok(Head { state, crc: half(superblock, sb::CRC) })
     }
 
-    /// The commit that is sent.
+    /// The checkpoint's epoch.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.state.epoch)
     }
@@ -79,7 +80,7 @@ impl Head {
         &self.state.membership
     }
 
-    /// The memory limit that was agreed on; 0 for none.
+    /// The replicated memory limit; 0 for none.
     pub fn limit_bytes(&self) -> u64 {
         self.state.limit_bytes
     }
@@ -89,17 +90,17 @@ impl Head {
         self.state.extents * (SLABS_PER_EXTENT / SLABS_PER_CHUNK)
     }
 
-    /// Bytes that it takes of what a node may use for its pool.
+    /// Pool capacity that the receiver needs.
     pub fn pool_bytes(&self) -> u64 {
         self.state.extents * (EXTENT + RECORDS_PER_EXTENT_BYTES)
     }
 
-    /// What its superblock says.
+    /// The superblock.
     pub(super) fn state(&self) -> &Superblock {
         &self.state
     }
 
-    /// What tells it from other heads.
+    /// The checksum that identifies this head.
     pub(super) fn crc(&self) -> u32 {
         const _: () = assert!(sb::CRC + 4 == SUPERBLOCK);
         self.crc

@@ -1,13 +1,13 @@
-//! The receiver's side: a file that becomes a pool at the very end.
+//! The receiver: a file that becomes a pool only at the end.
 //!
-//! What a crash leaves, step by step:
-//! 1. chunks arrive: the first superblock's place says how much of it has, the second is blank. No
-//!    open takes that for a pool; [`Import::resume`] goes on with it.
-//! 2. [`Import::finish`] has walked it and corrects the slab records: no pool, and nothing to go on
-//!    with.
-//! 3. it has written the superblocks, after a fence: a whole pool, or still none, but not under a
-//!    name that anyone opens.
-//! 4. [`Imported::install`] has renamed it: the old pool, or the new one.
+//! State after a crash at each step:
+//! 1. While chunks arrive, the first superblock's location holds the progress and the second is
+//!    blank. The file cannot be opened as a pool; [`Import::resume`] continues it.
+//! 2. While [`Import::finish`] corrects the slab records after its walk, it is neither a pool nor
+//!    resumable.
+//! 3. Once the superblocks are written, after a fence, it is a complete pool or still none, under a
+//!    temporary name.
+//! 4. After the rename by [`Imported::install`], either the old or the new pool is in place.
 
 use super::chunk::{self, Slab};
 use super::{Head, Result, TransferError, word};
@@ -25,11 +25,10 @@ use crate::pool::{PoolOptions, Superblock, rename_durably};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Chunks between two syncs of a medium that has to be synced: what a resume may have to ask for
-/// again.
+/// Chunks between syncs on disk, and so the most that a resume must request again.
 const CHUNKS_A_SYNC: u64 = 64;
 
-/// A pool that is arriving.
+/// A pool being received.
 pub struct Import {
     mem: Arc<Mem>,
     head: Head,
@@ -38,7 +37,7 @@ pub struct Import {
     uuid: [u8; 16],
 }
 
-/// A pool that has arrived whole, still beside its name.
+/// A fully received pool, still under its temporary name.
 pub struct Imported {
     mem: Arc<Mem>,
     head: Head,
@@ -46,9 +45,9 @@ pub struct Imported {
 }
 
 impl Import {
-    /// Begins anew in the file at `path`, removing what is there, and takes all the space that the
-    /// pool needs first. Of the options, `capacity_bytes` bounds it and `new_uuid` becomes its
-    /// identity; the hash key travels with the data.
+    /// Starts a new import at `path`, replacing any file there, and allocates all its space up
+    /// front. `capacity_bytes` limits its size and `new_uuid` becomes its identity; the hash key
+    /// comes with the data.
     ///
     /// # Errors
     /// [`TransferError::NoRoom`], [`TransferError::DiskFull`]; [`TransferError::Store`] when the
@@ -63,13 +62,13 @@ impl Import {
             _ => {}
         }
         check_disk(path, &head)?;
-        // What was taken of the space is given back when there is not enough after all.
+        // Release the allocated space on failure.
         Import::begin_on(open(path, &head)?, head, options)
             .inspect_err(|_| drop(std::fs::remove_file(path)))
     }
 
-    /// Goes on with the file at `path` where it stopped, if that is known and it is of this head,
-    /// and begins anew if not. [`Import::wanted`] says which.
+    /// Resumes the import at `path` if it has valid progress for this head, or else starts over.
+    /// See [`Import::wanted`].
     ///
     /// # Errors
     /// As [`Import::begin`].
@@ -100,7 +99,7 @@ impl Import {
         Ok(import)
     }
 
-    /// Goes on with what a medium holds; `None` when it is not known to hold a part of this pool.
+    /// Resumes an import on a medium. Returns `None` unless it holds part of this pool.
     ///
     /// # Errors
     /// As [`Import::begin`].
@@ -114,21 +113,20 @@ impl Import {
         Ok(Some(Import { mem, head_crc: head.crc(), head, next, uuid }))
     }
 
-    /// The chunk that is wanted next; as many as the head has when all have come.
+    /// The next expected chunk; equals the chunk count when complete.
     pub fn wanted(&self) -> u64 {
         self.next
     }
 
-    /// What is arriving.
+    /// The head of the pool being received.
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// Takes a chunk in, all of it or nothing. One that has come already is passed over.
+    /// Validates and stores a chunk. Duplicates are ignored.
     ///
     /// # Errors
-    /// [`TransferError::Damaged`], [`TransferError::OutOfOrder`]: nothing has changed;
-    /// [`TransferError::Store`] when the medium failed: final.
+    /// [`TransferError::Damaged`], [`TransferError::OutOfOrder`]: nothing has changed; [`TransferError::Store`] when the medium failed: final.
     pub fn put(&mut self, number: u64, bytes: &[u8]) -> Result<()> {
         let given = number;
         if number > self.next || number >= self.head.chunks() {
@@ -141,7 +139,7 @@ impl Import {
         for number in chunk::slabs_of(number) {
             match slabs.iter().find(|slab| slab.slab == number) {
                 Some(slab) => self.put_slab(slab)?,
-                // An earlier run may have put some there, and torn its record.
+                // An earlier run may have written this slab and torn its record.
                 None => self.wipe_record(number)?,
             }
         }
@@ -152,8 +150,8 @@ impl Import {
         Ok(())
     }
 
-    /// Makes what has come durable and notes how much that is, so that a resume asks for none of it
-    /// again. Done every so often by itself; for an orderly stop.
+    /// Syncs the received chunks and records the progress, so that a resume does not request them
+    /// again. Runs periodically; call it for a clean stop.
     ///
     /// # Errors
     /// [`TransferError::Store`] when the medium failed: final.
@@ -162,7 +160,7 @@ impl Import {
         self.note_progress()
     }
 
-    /// Its record says what has come, until it is known what is needed.
+    /// Stores a slab. Its record marks all received blocks until the reachable ones are known.
     fn put_slab(&self, slab: &Slab<'_>) -> Result<()> {
         for (at, block) in slab.blocks() {
             self.mem.store(at, block)?;
@@ -172,28 +170,27 @@ impl Import {
         Ok(())
     }
 
-    /// Notes how much has come. It is durable with the next fence.
+    /// Records the progress, which the next fence makes durable.
     fn note_progress(&self) -> Result<()> {
         self.mem.store(SUPERBLOCK_AT[0], &progress_bytes(&self.head, self.next))?;
         self.mem.flush(SUPERBLOCK_AT[0], progress::LEN as u64);
         Ok(())
     }
 
-    /// Makes a pool of what has come: walks all that its roots lead to, verifying every checksum,
-    /// marks that as in use and the rest as free, and writes superblocks that say so. `seen` hears
-    /// the keys walked so far and in all.
+    /// Turns the received data into a pool: walks it, verifying every checksum, frees the
+    /// unreachable blocks, and writes the superblocks. `seen` receives the keys walked so far and
+    /// the total.
     ///
     /// # Errors
-    /// [`TransferError::Incomplete`]; [`TransferError::Store`] when what has come is not sound, and
-    /// then a resume begins anew, or when the medium failed.
+    /// [`TransferError::Incomplete`]; [`TransferError::Store`] if the data is corrupt, in which
+    /// case a resume starts over, or if the storage failed.
     pub fn finish(self, seen: &mut dyn FnMut(u64, u64)) -> Result<Imported> {
         if self.next < self.head.chunks() {
             let chunks = self.head.chunks();
             return Err(TransferError::Incomplete { wanted: self.next, chunks });
         }
         let walked = self.walk(seen);
-        // A record that a crash tears below cannot be told from damage, so nothing is gone on with
-        // from here.
+        // A record torn by a crash below would look like corruption, so disable resuming first.
         self.forget()?;
         let (report, slabs) = walked?;
         slabs.iter().try_for_each(|slab| self.mark(slab))?;
@@ -204,7 +201,7 @@ impl Import {
         Ok(Imported { mem: self.mem, head: self.head, report })
     }
 
-    /// Walks what has come; returns the slabs in which not all of it is needed.
+    /// Checks the received pool. Returns the slabs with unreachable blocks.
     fn walk(&self, seen: &mut dyn FnMut(u64, u64)) -> Result<(Report, Vec<Arrived>)> {
         let (report, slabs) = check::arrived(self.mem.clone(), self.head.state(), seen)?;
         match report.problems.first() {
@@ -220,7 +217,7 @@ impl Import {
         }
     }
 
-    /// Marks what is needed of a slab as in use, and the rest as free.
+    /// Marks only a slab's reachable blocks as in use.
     fn mark(&self, slab: &Arrived) -> Result<()> {
         if slab.needed.iter().all(|&word| word == 0) {
             return self.wipe_record(slab.number);
@@ -240,7 +237,7 @@ impl Import {
         Ok(())
     }
 
-    /// Notes that nothing has come: a resume begins anew.
+    /// Clears the progress, so that a resume starts over.
     fn forget(&self) -> Result<()> {
         self.mem.store(SUPERBLOCK_AT[0], &[0; progress::LEN])?;
         self.mem.flush(SUPERBLOCK_AT[0], progress::LEN as u64);
@@ -250,18 +247,18 @@ impl Import {
 }
 
 impl Imported {
-    /// What has arrived.
+    /// The head of the received pool.
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// What the walk came to.
+    /// The result of the check.
     pub fn report(&self) -> &Report {
         &self.report
     }
 
-    /// Puts it in the place of the pool at `over`, in the same directory. A store that has that one
-    /// open keeps it until it is dropped.
+    /// Renames it over the pool at `over`, in the same directory. A store with the old pool open
+    /// keeps that until it is dropped.
     ///
     /// # Errors
     /// [`TransferError::Store`], naming the file; on a medium that is no file, always.
@@ -283,7 +280,7 @@ fn check_room(head: &Head, options: &PoolOptions) -> Result<()> {
     Ok(())
 }
 
-/// Before any space is taken: others write to that file system too.
+/// Checks the free space before allocating, since the file system is shared.
 fn check_disk(path: &Path, head: &Head) -> Result<()> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let have_bytes = free_bytes_in(dir).map_err(|e| {
@@ -315,7 +312,8 @@ fn progress_bytes(head: &Head, next: u64) -> [u8; progress::LEN] {
     bytes
 }
 
-/// How many chunks of `head` the medium holds; `None` when it does not say, or holds others.
+/// Returns how many chunks of `head` the medium holds, or `None` without a matching progress
+/// marker.
 fn read_progress(mem: &Mem, head: &Head) -> Result<Option<u64>> {
     let bytes = mem.bytes(SUPERBLOCK_AT[0], progress::LEN)?;
     let next = word(bytes, progress::NEXT).min(head.chunks());

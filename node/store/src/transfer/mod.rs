@@ -1,16 +1,16 @@
-//! A pool, streamed to another node while it goes on.
+//! Snapshot transfer: streams a pool to another node while it stays in use.
 //!
-//! What travels is the pool as of its last commit, block by block: committed blocks lie at fixed
-//! offsets, never change, and carry their checksum, so there is no second format, and snapshots and
-//! trees still to be freed come along as they are. The receiver learns from a walk which blocks are
-//! needed; whatever else came is free.
+//! The pool is sent block by block, as of its last checkpoint. Checkpointed blocks have fixed
+//! offsets, are immutable and carry checksums, so no second format is needed, and snapshots and
+//! dropped trees come along unchanged. The receiver walks the pool to find the reachable blocks,
+//! and frees the rest.
 //!
-//! * [`Export`]: the sender's side, a pinned root. * [`Import`]: the receiver's, a file that becomes
-//!   a pool at the very end. * [`BackupWriter`] and [`BackupReader`]: the same bytes as a file that
-//!   stands on its own.
+//! * [`Export`]: the sender, a pinned root.
+//! * [`Import`]: the receiver, a file that becomes a pool only at the end.
+//! * [`BackupWriter`], [`BackupReader`]: the same bytes as a self-contained file.
 //!
-//! A pool is cut into chunks by place, so chunk `n` of a head is the same part of the same pool
-//! whoever asks, and a transfer goes on where it stopped.
+//! Chunks are defined by offset, so chunk `n` of a given head always covers the same range, and a
+//! transfer can resume.
 
 mod backup;
 mod chunk;
@@ -27,55 +27,55 @@ use crate::error::StoreError;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Why a transfer cannot go on.
+/// A snapshot transfer error.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// A head or a chunk is not what was sent.
+    /// A head or chunk is corrupt.
     Damaged {
         /// Which part, and what is wrong with it.
         what: String,
     },
-    /// Another chunk is wanted.
+    /// A chunk arrived out of order.
     OutOfOrder {
-        /// The next one.
+        /// The expected chunk.
         wanted: u64,
-        /// The one that came.
+        /// The received chunk.
         given: u64,
     },
-    /// Not all chunks have come.
+    /// Chunks are missing.
     Incomplete {
-        /// The next one.
+        /// The next expected chunk.
         wanted: u64,
-        /// How many there are.
+        /// Total number of chunks.
         chunks: u64,
     },
     /// The sender's build is newer.
     Newer {
         /// The version found.
         found: String,
-        /// What this build reads.
+        /// The format that this build supports.
         known: String,
     },
-    /// The pool takes more than this node may use.
+    /// The pool exceeds this node's capacity.
     NoRoom {
-        /// What it takes, in bytes.
+        /// Bytes required.
         need_bytes: u64,
-        /// What there is, in bytes.
+        /// Bytes available.
         have_bytes: u64,
     },
-    /// The file system has less room than the pool takes.
+    /// The file system has too little free space for the pool.
     DiskFull {
-        /// What it takes, in bytes.
+        /// Bytes required.
         need_bytes: u64,
-        /// What there is, in bytes.
+        /// Bytes available.
         have_bytes: u64,
-        /// Where it was to go.
+        /// The destination.
         path: PathBuf,
     },
     /// The sender's pool was replaced by another since the export began.
     Replaced,
-    /// The pool at either end.
+    /// A store error at either end.
     Store(StoreError),
 }
 

@@ -1,5 +1,5 @@
-//! The earliest deadline below a node, which stands in the node's header. It takes no room, and a write changes it in
-//! blocks that the write has copied anyway.
+//! The earliest expiry time below a node, stored in the node's header. It takes no extra space, and
+//! a write updates it only in blocks that it has copied anyway.
 
 use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words};
 use crate::error::{Result, StoreError};
@@ -9,7 +9,7 @@ use crate::layout::pool::trie::directory_len;
 use crate::layout::pool::{HEADER, OFFSET_MASK, blob};
 use crate::persist::Mem;
 
-/// A deadline, rounded down to a tick of 64 ms.
+/// An expiry time, rounded down to a 64 ms tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Earliest(u64);
 
@@ -26,8 +26,8 @@ impl Earliest {
         (self != Earliest::NEVER).then_some(self.0 << TICK_BITS)
     }
 
-    /// That of the node which a pointer leads to. The node is not verified: its damage must not stop a write to a
-    /// neighbour, and only hides keys that cannot be read.
+    /// Reads it from the node at `pointer`. The node is not verified: its corruption must not fail
+    /// a write to a sibling, and only hides unreadable keys.
     #[inline]
     pub(crate) fn below(mem: &Mem, pointer: u64) -> Earliest {
         let Some(Ok(head)) = (pointer != 0).then(|| head(mem, pointer & OFFSET_MASK)) else {
@@ -36,7 +36,7 @@ impl Earliest {
         Earliest(NEVER - ((u64::from(head.aux) << u32::BITS | u64::from(head.count)) >> OWN_BITS))
     }
 
-    /// That of a key, whose blob is not verified either.
+    /// Reads it from a key's blob, also unverified.
     #[inline]
     pub(crate) fn of_blob(mem: &Mem, at: Offset) -> Earliest {
         let has_one = head(mem, at).is_ok_and(|head| head.aux & blob::DEADLINE != 0);
@@ -53,7 +53,7 @@ impl Earliest {
         heap.set_head(node, old.kind, (bits >> u32::BITS) as u8, bits as u32 | old.count & OWN_MASK)
     }
 
-    /// The earliest of these blocks, as `read` finds it in each. The search ends at one that is as early as `self`.
+    /// Returns the minimum of `read` over these blocks, stopping early at the lower bound `self`.
     #[inline]
     pub(crate) fn or_later(
         self,
@@ -74,7 +74,7 @@ impl Earliest {
     }
 }
 
-/// A key's deadline before and after a write.
+/// A key's expiry time before and after a write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Redating {
     pub(crate) old: Earliest,
@@ -82,7 +82,8 @@ pub(crate) struct Redating {
 }
 
 impl Redating {
-    /// Changes a node above the key. `find` looks at the node's children, which are changed already.
+    /// Updates an ancestor of the key. `find` recomputes the minimum from its already updated
+    /// children.
     #[inline]
     pub(crate) fn node(
         self,
@@ -101,7 +102,8 @@ impl Redating {
         Ok(())
     }
 
-    /// Changes the nodes on the way to `hash`, from the one below `pointer` on, which has used `depth` bits of it.
+    /// Updates the nodes on the path to `hash`, starting at `pointer`, with `depth` hash bits
+    /// consumed.
     pub(crate) fn way(self, heap: &mut Heap, pointer: u64, hash: u64, depth: u32) -> Result<()> {
         match Pointer::of(pointer)? {
             Pointer::Nothing => Ok(()),
@@ -125,7 +127,7 @@ pub(crate) fn check_depth(directory: Offset, depth: u32) -> Result<()> {
     }
 }
 
-/// The earliest deadline of a leaf's keys, which is `least` at best.
+/// Returns the earliest expiry time in a leaf, given the lower bound `least`.
 pub(super) fn of_leaf(mem: &Mem, leaf: Offset, least: Earliest) -> Result<Earliest> {
     Ok(least.or_later(mem, leaf_words(mem, leaf)?, Earliest::of_blob))
 }
@@ -140,7 +142,7 @@ pub(crate) fn pointers(
     body_words(mem, directory, directory_len(k))
 }
 
-/// The words behind a block's header.
+/// The words after a block's header.
 #[inline]
 pub(crate) fn body_words(
     mem: &Mem,

@@ -1,4 +1,4 @@
-//! A descent that asks before it touches a node.
+//! A descent that checks a predicate before reading each node.
 
 use super::{HASH_BITS, Pointer, directory_word, index_in, leaf_words, tag_at};
 use crate::error::Result;

@@ -25,7 +25,7 @@ use crate::layout::pool::trie::{K_MAX, LEAF_LEN, TO_DIRECTORY, TO_LEAF, director
 use crate::layout::pool::{HEADER, OFFSET_BITS, OFFSET_MASK, kind};
 use crate::persist::Mem;
 
-/// What the trie needs to know of its entries.
+/// Key comparison and hashing for trie entries.
 pub trait Entries {
     /// Whether the entry at `entry` has the key that is looked for.
     ///
@@ -183,8 +183,8 @@ pub fn find<E: Entries>(mem: &Mem, root: u64, hash: u64, entries: &E) -> Result<
     }
 }
 
-/// Starts fetching the next node on the way to `hash` and returns where to go on: interleaving the
-/// steps of many keys hides their cache misses. `None` when the leaf's entry is on its way.
+/// Advances one level towards `hash` and prefetches the next node. Interleaving many keys' steps
+/// hides their cache misses. Returns `false` when the descent is done.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] when a node on the path is corrupt.
@@ -215,7 +215,7 @@ pub fn step(mem: &Mem, hash: u64, at: &mut Step) -> Result<bool> {
     }
 }
 
-/// Where a stepwise descent stands.
+/// The state of a stepwise descent.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     word: u64,
@@ -236,7 +236,7 @@ impl Step {
     fn fetch(&self, mem: &Mem, hash: u64) {
         match Pointer::of(self.word) {
             Ok(Pointer::Directory(directory, k)) if self.depth + k <= HASH_BITS => {
-                // Its header too, which says to writers whose it is.
+                // Also its header, which writers read to check ownership.
                 mem.prefetch(directory);
                 mem.prefetch(directory_word(directory, index_in(hash, self.depth, k)).at);
             }
@@ -266,7 +266,7 @@ impl EntryAt {
     }
 }
 
-/// A cell together with what of the hash led to it.
+/// A cell with its position in the trie.
 #[derive(Clone, Copy)]
 struct Branch {
     cell: Cell,
@@ -306,12 +306,12 @@ fn step_into(heap: &mut Heap, branch: Branch, k: u32, hash: u64) -> Result<Branc
     Ok(Branch { cell, depth, parent: Some((directory, k, index)), above: branch.cell })
 }
 
-/// Finds the place of a key below `root` (a cell of an owned block), making room for it. The
-/// caller writes the entry with [`EntryAt::fill`].
+/// Finds or creates the slot for a key below `root` (a cell of an owned block). The caller writes
+/// the entry with [`EntryAt::fill`].
 ///
 /// # Errors
-/// [`StoreError::Full`]; [`StoreError::TooLong`] when more than 14 keys share all 64 bits of
-/// their hash, which takes knowing the hash key.
+/// [`StoreError::Full`]; [`StoreError::TooLong`] when more than 14 keys share all 64 bits of their
+/// hash, which takes knowing the hash key.
 pub fn upsert<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<EntryAt> {
     let mut branch = descend(heap, root, hash)?;
     loop {
@@ -348,8 +348,7 @@ fn first_in_leaf(heap: &mut Heap, branch: Branch, hash: u64) -> Result<EntryAt> 
     Ok(EntryAt { word: leaf_word(leaf, 0), tag, old: None })
 }
 
-/// Owns the path to the leaf whose range contains `hash`, if there is one, and shows `visit` the
-/// words of its entries.
+/// Owns the path to the leaf for `hash`, if any, and visits its entries' cells.
 ///
 /// # Errors
 /// [`StoreError::Full`]; any error from `visit`.
@@ -399,8 +398,8 @@ fn own_leaf(heap: &mut Heap, branch: Branch, leaf: Offset, local: u32) -> Result
     Ok(owned)
 }
 
-/// Splits a full leaf by one more bit, first making room in its directory; returns the branch
-/// that `hash` takes afterwards.
+/// Splits a full leaf by one more bit, growing its directory if needed; returns the branch that
+/// `hash` takes afterwards.
 fn split<E: Entries>(
     heap: &mut Heap,
     branch: Branch,
@@ -527,7 +526,7 @@ pub fn remove<E: Entries>(
     take(heap, root, hash, entries).map(Some)
 }
 
-/// The same for a key that was just found.
+/// Removes a key that is known to exist.
 pub(crate) fn take<E: Entries>(
     heap: &mut Heap,
     root: Cell,
@@ -552,7 +551,7 @@ pub(crate) fn take<E: Entries>(
         set_leaf_count(heap, leaf, count - 1)?;
     }
     if count <= MERGE_BELOW {
-        // A neighbour that is damaged stays where it is.
+        // Leave a corrupt sibling alone.
         while tidy(heap, root, hash, entries).or_else(unless_corrupt)? {}
     }
     Ok(entry)
@@ -565,8 +564,8 @@ fn unless_corrupt(error: StoreError) -> Result<bool> {
     }
 }
 
-/// Joins the leaf of `hash` with its sibling, or makes its directory smaller; `true` when it did.
-/// Damage that is met on the way has changed nothing.
+/// Merges the leaf of `hash` with its sibling, or shrinks its directory. Returns whether it did. On
+/// corruption, nothing is changed.
 fn tidy<E: Entries>(heap: &mut Heap, root: Cell, hash: u64, entries: &E) -> Result<bool> {
     let branch = descend(heap, root, hash)?;
     let Some((directory, k, index)) = branch.parent else { return Ok(false) };
@@ -639,7 +638,8 @@ fn join<E: Entries>(
     Ok(true)
 }
 
-/// Halves a directory whose neighbours all agree; a directory of one entry gives way to it.
+/// Halves a directory whose entry pairs are all equal. A single remaining entry replaces the
+/// directory.
 fn halve(heap: &mut Heap, branch: Branch, directory: Offset, k: u32) -> Result<bool> {
     for index in (0..1usize << k).step_by(2) {
         let left = heap.get(directory_word(directory, index))?;

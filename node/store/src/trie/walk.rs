@@ -10,7 +10,7 @@ use crate::persist::Mem;
 /// Entries of a directory whose nodes are fetched together.
 const FETCHED_LEAVES: usize = 16;
 
-/// Where a walk in hash order stands.
+/// The position of a walk in hash order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// The next leaf holds hashes from this one on.
@@ -21,7 +21,7 @@ pub enum Position {
 
 /// Visits the leaves below `root` in hash order, beginning with the one whose range contains
 /// `from`. `visit` gets the hash that follows the leaf's range (0 after the last) and its entries
-/// (in no order), and says whether to go on. Returns where the next walk should begin.
+/// (in no order), and returns whether to continue. Returns where the next walk should begin.
 ///
 /// # Errors
 /// [`crate::StoreError::Corrupt`] when a node is corrupt; any error from `visit`.
@@ -48,8 +48,8 @@ pub fn visit_from(
     }
 }
 
-/// The leaf whose range contains `hash`, and where the next one begins; `block` is shown the nodes
-/// on the way, the leaf included.
+/// Returns the leaf for `hash` and the start of the next one. Calls `block` for each node on the
+/// path, including the leaf.
 ///
 /// # Errors
 /// [`crate::StoreError::Corrupt`] when a node is corrupt.
@@ -90,8 +90,8 @@ pub(crate) fn fetch_node(mem: &Mem, pointer: u64) {
     mem.prefetch((pointer & OFFSET_MASK) + 64);
 }
 
-/// As [`leaf_at`], without what the trie below `other` has too: no leaf then, and the position behind the part that
-/// both share.
+/// Like [`leaf_at`], but for a subtree shared with `other`, returns no leaf and the position after
+/// that subtree.
 ///
 /// # Errors
 /// As [`leaf_at`].
@@ -100,7 +100,8 @@ pub(crate) fn unshared_leaf_at(
     [root, other]: [u64; 2],
     hash: u64,
 ) -> Result<(Option<Offset>, Position)> {
-    // A shared node lies equally deep in both. Below these levels, sharing is only missed.
+    // A shared node has the same depth in both tries. Below 12 levels sharing may be missed, which
+    // is harmless.
     let (mut theirs, mut level) = ([0; 12], 0);
     locate(mem, other, hash, |at| {
         theirs[level.min(11)] = at;
@@ -115,7 +116,7 @@ pub(crate) fn unshared_leaf_at(
     Ok((leaf.filter(|_| !is_shared), behind(hash, depth)))
 }
 
-/// Where the hashes end that share `depth` bits with this one.
+/// The position after all hashes that share `depth` bits with `hash`.
 #[inline]
 fn behind(hash: u64, depth: u32) -> Position {
     let rest = if depth == 0 { u64::MAX } else { u64::MAX >> 1 >> (depth - 1) };
@@ -134,8 +135,8 @@ pub(crate) fn entries(mem: &Mem, leaf: Offset) -> Result<([Offset; LEAF_ENTRIES]
     Ok((entries, count))
 }
 
-/// The leaf whose range contains `hash`, and the number of bits its hashes share. The way ends without a leaf at a
-/// directory for which `block` returns false.
+/// The leaf whose range contains `hash`, and the number of bits its hashes share. The descent stops
+/// without a leaf at a directory for which `block` returns false.
 fn locate(
     mem: &Mem,
     root: u64,

@@ -1,5 +1,5 @@
-//! Pools as files outside of any node: whole ones are read back, whatever build wrote them; what was
-//! cut short, changed or written by a newer build is refused.
+//! Backup files: complete ones from any earlier build are readable; truncated, modified or newer
+//! ones are rejected.
 
 use cairn_protocol::artifact::{Artifact, ArtifactId};
 use cairn_protocol::ids::ShardId;
@@ -44,7 +44,7 @@ fn filled(path: &Path) -> (Store, Committer) {
     (store, committer)
 }
 
-/// The same, and what holds its last commit.
+/// A filled pool and an export of its last checkpoint.
 fn pool(path: &Path) -> (Store, Export) {
     let (store, _) = filled(path);
     let export = store.export();
@@ -68,8 +68,8 @@ fn write(store: &Store, export: &Export) -> Vec<u8> {
     bytes
 }
 
-/// A backup of two shards: the first, which holds no keys, and one with all of them, which have changed since
-/// the moment.
+/// Writes a two-shard backup: the first shard has no keys, and the other was modified after the
+/// backup's snapshot.
 fn write_spread(dir: &Path) -> Vec<u8> {
     let (mut first, mut committer, _) = Store::open_file(&dir.join("first"), &HERE).unwrap();
     first.put(Db::STAGE, &first.key(b"map"), text(None), b"of the shards").unwrap();
@@ -93,7 +93,8 @@ fn write_spread(dir: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Reads all of a backup, into pools if any are to be made: the shard's number stands behind `into`.
+/// Reads a whole backup, optionally restoring it to `into`. Later shards get their number as the
+/// extension.
 fn read(bytes: &[u8], into: Option<&Path>) -> Result<BackupAbout, BackupError> {
     let mut reader = BackupReader::open(bytes)?;
     loop {
@@ -134,7 +135,7 @@ fn assert_content(path: &Path) {
     assert_eq!(store.uuid(), THERE.new_uuid, "it is a pool of its own");
 }
 
-/// The backup in the format of that number.
+/// Path of the fixture for a format version.
 fn fixture(version: u32) -> PathBuf {
     let name = format!("tests/fixtures/backup_v{version}.cairn");
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -165,7 +166,7 @@ fn a_backup_in_the_first_format_opens_for_ever() {
     assert_content(&dir.path().join("there"));
 }
 
-/// One was written by the first build that made any of several shards, the other by this one.
+/// Reads a fixture from the first build with multi-shard backups, and a backup from this build.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 fn a_backup_of_several_shards_holds_the_pool_of_each_for_ever() {
@@ -212,7 +213,7 @@ fn a_backup_that_was_cut_short_is_none_wherever_it_ends() {
 fn a_changed_byte_is_noticed_wherever_it_is() {
     for mut bytes in fixtures() {
         let len = bytes.len();
-        // With what begins a shard's pool, behind the header.
+        // Include the start of the first shard's pool, after the header.
         let first = 0..2 * header::LEN + 4;
         for at in (0..len).step_by(37).chain(first).chain(len - 2 * end::LEN - 4..len) {
             bytes[at] ^= 0x10;
@@ -225,7 +226,7 @@ fn a_changed_byte_is_noticed_wherever_it_is() {
     }
 }
 
-/// Has the header fit its checksum again.
+/// Recomputes the header's checksum.
 fn sign(bytes: &mut [u8]) {
     bytes[header::CRC..header::CRC + 4].fill(0);
     let crc = crc32fast::hash(&bytes[..header::LEN]);

@@ -1,5 +1,5 @@
-//! What a collection in trees promises beside holding its members: fair draws that depend on
-//! nothing but the members, and walks that miss nobody.
+//! Guarantees of tree-backed collections: uniform, deterministic sampling, and scans that miss no
+//! member.
 
 use cairn_store::media::HeapMedia;
 use cairn_store::persist::Mem;
@@ -115,7 +115,7 @@ fn a_packed_collection_is_short() {
     assert!(matches!(refused, Err(StoreError::TooLong { max_bytes: 1024, .. })), "{refused:?}");
 }
 
-/// Replicas of different builds draw for the same operation, and must draw the same.
+/// Replicas on different builds must pick the same member for the same operation.
 #[test]
 fn a_seed_draws_what_it_has_always_drawn() {
     let drawn = [3, 40, 5000].map(|members| {

@@ -1,4 +1,4 @@
-//! The parts that the tests of the store share.
+//! Shared test helpers.
 
 pub use cairn_protocol::seeds::seeds;
 use cairn_store::check::check;
@@ -7,7 +7,7 @@ use cairn_store::persist::Mem;
 use cairn_store::{Committer, Store};
 use std::sync::Arc;
 
-/// Commits an epoch in which something must have changed.
+/// Checkpoints an epoch, which must have changes.
 #[track_caller]
 pub fn commit(store: &mut Store, committer: &mut Committer) {
     let sealed = store.seal().expect("something has changed");

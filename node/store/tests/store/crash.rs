@@ -1,11 +1,11 @@
-//! A crash at every moment of short histories, and at many of large ones.
+//! Crash tests: at every point of short histories, and at sampled points of large ones.
 //!
-//! A history runs once on a medium that records what is stored, flushed and fenced. From the record
-//! come the images that a crash at each flush and each fence may leave; each must open as the last
-//! committed epoch or the one being committed, pass a deep check, and be fit to go on with. With
-//! the flushes or the fences of any one line of code taken out, some image must not.
+//! A history runs once on a medium that records stores, flushes and fences. The trace yields the
+//! possible crash images at each flush and fence. Each must open at the last checkpoint or the one
+//! in progress, pass a deep check, and accept further writes. With any one call site's flushes or
+//! fences removed, some image must fail.
 //!
-//! `CAIRN_SEEDS=N` looks at N times as many images, and at N large histories.
+//! `CAIRN_SEEDS=N` checks N times as many images, and N large histories.
 
 mod content;
 mod judge;
@@ -19,12 +19,12 @@ use life::Story;
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 
-/// So many times as many images as by default.
+/// Multiplier for the number of images.
 fn times() -> u64 {
     std::env::var("CAIRN_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(1).max(1)
 }
 
-/// What is looked at of a story: of one with many moments, not each.
+/// Chooses how many images to check. Long scenarios are sampled.
 fn effort(story: &Story) -> Effort {
     let times = times();
     let many = if story.trace.events.len() > 600 { 30 } else { 1 };
@@ -36,7 +36,8 @@ fn effort(story: &Story) -> Effort {
     }
 }
 
-/// Short histories of everything that a pool does, and the images that a crash at each flush and fence may leave.
+/// Checks the crash images at each flush and fence of short histories that cover all pool
+/// operations.
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]
@@ -51,7 +52,7 @@ fn every_crash_on_lines_leaves_one_epoch_or_the_other_and_each_flush_and_fence_i
     every_crash(Granularity::CacheLine);
 }
 
-/// So many moments of a large history are drawn.
+/// Crash points sampled per large history.
 const DRAWN: u64 = 60;
 
 // Promise: consistency.md#durability
@@ -76,7 +77,7 @@ fn crashes_drawn_from_large_histories_leave_one_epoch_or_the_other() {
     assert!(images > 100 * times(), "{images} images");
 }
 
-/// Judges all stories as they are, then without what each line of code asks for.
+/// Checks all scenarios unmodified, then with each flush or fence call site removed.
 fn every_crash(granularity: Granularity) {
     let stories = scripts::all();
     let mut seen: Vec<Seen> = Vec::new();
@@ -93,14 +94,14 @@ fn every_crash(granularity: Granularity) {
     let (mut missed, mut known) = (Vec::new(), Vec::new());
     for (name, lost) in met {
         if granularity == Granularity::Page && lost.0 == Persist::Flush {
-            // A fence there makes durable what was never flushed.
+            // At page granularity a fence also persists unflushed data.
             continue;
         }
         let listed = NOT_NEEDED.iter().any(|(not_needed, _)| *not_needed == name);
         if listed && times() == 1 {
             continue;
         }
-        // Few images show most losses, so all stories get a glance before any gets the whole effort.
+        // A few images expose most failures, so check all scenarios quickly before any in full.
         let glance = |story: &Story| Effort { few: 0, each: 1, random: 0, ..effort(story) };
         let caught = [glance, effort].into_iter().find_map(|effort| {
             let mut having =
@@ -120,7 +121,7 @@ fn every_crash(granularity: Granularity) {
     assert!(missed.is_empty(), "nothing misses these: {missed:#?}");
 }
 
-/// What may go without a crash being able to tell, and why it stays all the same.
+/// Call sites whose removal no crash exposes, with the reason for keeping each.
 const NOT_NEEDED: [(&str, &str); 3] = [
     (
         "Fence at pool/commit.rs `self.write_superblock()?;` #2",
@@ -137,7 +138,7 @@ const NOT_NEEDED: [(&str, &str); 3] = [
     ),
 ];
 
-/// The call sites of all stories, by name: what, the file, and its line as it stands there.
+/// The call sites of all scenarios, named by kind, file and source text.
 fn sites(stories: &[Story]) -> BTreeMap<String, Lost> {
     let all = stories.iter().flat_map(|story| story.trace.sites());
     all.map(|lost| (name_of(lost), lost)).collect()
@@ -148,7 +149,7 @@ fn name_of((kind, site): Lost) -> String {
     let lines = source.lines().take(site.line() as usize).map(str::trim);
     let line = lines.clone().last().unwrap_or_default();
     let file = site.file().rsplit("src/").next().unwrap_or_default();
-    // By its place among lines that read the same, which moves less often than its number.
+    // Number it among identical lines, which is more stable than its line number.
     let same = lines.filter(|other| *other == line).count();
     format!("{kind:?} at {file} `{line}` #{same}")
 }
@@ -158,7 +159,7 @@ fn source(file: &Path) -> String {
     std::fs::read_to_string(root.join(file)).expect("the sources that were compiled")
 }
 
-/// Lines of the store that ask for a flush or a fence, and that no story has come to.
+/// Returns the flush and fence call sites that no scenario reaches.
 fn not_met(met: &BTreeMap<String, Lost>) -> Vec<String> {
     let at = |lost: &Lost| format!("{}:{}", lost.1.file(), lost.1.line());
     let met: HashSet<String> = met.values().map(at).collect();
@@ -168,7 +169,7 @@ fn not_met(met: &BTreeMap<String, Lost>) -> Vec<String> {
         let there = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(&folder);
         for entry in std::fs::read_dir(there).expect("a folder of sources") {
             let file = folder.join(entry.expect("an entry").file_name());
-            // These pass on who asks.
+            // These forward their caller's location.
             if file.ends_with("persist.rs") || file.ends_with("superblock.rs") {
                 continue;
             }

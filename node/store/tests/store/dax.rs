@@ -1,4 +1,4 @@
-//! What a DAX medium does, on tmpfs: the same stores, write-backs and fences, the same growth.
+//! Runs the DAX code path on tmpfs, with the same stores, write-backs, fences and growth.
 
 use cairn_store::check::{check, check_file};
 use cairn_store::media::{FileMedia, Media, Medium, medium_in};
@@ -69,7 +69,7 @@ fn a_flush_beyond_the_end_is_a_mistake_of_ours() {
     dax(&dir.path().join("a.pool")).flush(0, 1);
 }
 
-/// Lives of a pool, each ended without a last commit, judged by a map.
+/// Reopens a pool several times, once without a final checkpoint, and compares it with a map.
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "DAX is only for x86-64")]
 fn a_pool_lives_on_dax() {
@@ -111,7 +111,7 @@ fn a_pool_lives_on_dax() {
         });
         assert!(built.is_ok());
         if life == 2 {
-            // Never committed, so the next life knows nothing of it.
+            // Never checkpointed, so it is lost on reopen.
             drop((store, committer));
             let media = dax(&path);
             let mem = Arc::new(Mem::new(Box::new(media)));

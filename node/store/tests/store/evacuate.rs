@@ -1,4 +1,4 @@
-//! Long life: what churn of changing sizes leaves, and what evacuation makes of it.
+//! Fragmentation under churn of varying sizes, and its compaction.
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
@@ -20,7 +20,7 @@ const ZSET: Meta = Meta { ty: Type::ZSet, encoding: Encoding::Skiplist, deadline
 const HASH: Meta = Meta { ty: Type::Hash, encoding: Encoding::Hashtable, deadline_ms: None };
 const LIST: Meta = Meta { ty: Type::List, encoding: Encoding::Quicklist, deadline_ms: None };
 
-/// A pool in memory, and who commits it.
+/// An in-memory pool and its checkpointer.
 struct Pool {
     mem: Arc<Mem>,
     store: Store,
@@ -52,7 +52,7 @@ impl Pool {
         while self.store.recycle_dead(10_000) {}
     }
 
-    /// Passes until none is worth its while; what they did.
+    /// Runs passes until none is worthwhile. Returns their number.
     fn evacuate(&mut self, pass: &mut Evacuation) -> u64 {
         let mut passes = 0;
         while self.store.should_evacuate(false) {
@@ -98,8 +98,7 @@ fn size(phase: usize, rng: &mut Rng) -> usize {
     }
 }
 
-/// A pass under way in one pool does not wait in another that took its place for what will never
-/// come there.
+/// A pass started in one pool must not wait forever in its replacement.
 #[test]
 fn a_pass_ends_with_its_pool() {
     let filled = |uuid: u8, commits: usize| {
@@ -191,11 +190,11 @@ fn assert_compact(usage: &Usage, before: Usage) {
         usage.extents_bytes >> 10
     );
     assert!(usage.used_bytes * 100 <= usage.live_bytes * 125, "{usage:?}");
-    // The file ends soon behind it: an eighth more, and what the next changes may take.
+    // The file is only slightly larger: an eighth more, plus headroom for changes.
     assert!(usage.extents_bytes <= usage.live_bytes * 125 / 100 + (4 << 20), "{usage:?}");
 }
 
-/// Something of every kind that hangs below a root.
+/// Writes every kind of structure.
 fn one_of_each(pool: &mut Pool, rng: &mut Rng) {
     for n in 0..3000 {
         let (name, len) = (format!("key:{n}"), [10, 300, 17_000][n % 3]);
@@ -229,7 +228,7 @@ fn a_quiet_pass_reaches_blocks_of_every_kind() {
     for with_snapshots in [false, true] {
         let (mut rng, mut pool) = (Rng(1), Pool::new(512 << 20));
         if with_snapshots {
-            // They see nothing of what comes after.
+            // These snapshots reference none of the later data.
             for n in 0..20 {
                 pool.store.take_snapshot(format!("snapshot {n}").as_bytes(), n).unwrap();
             }
@@ -291,7 +290,7 @@ fn put(pool: &mut Pool, n: u64) {
     pool.store.put(DB, &pool.store.key(key.as_bytes()), TEXT, &fill(n, 2000)).unwrap();
 }
 
-/// Puts keys until hardly a slab is left; how many there are then.
+/// Puts keys until almost no slab is free. Returns their number.
 fn fill_up(pool: &mut Pool) -> u64 {
     let left = |pool: &Pool| pool.store.usage().capacity_bytes - pool.store.usage().used_bytes;
     let mut keys = 0;
@@ -325,8 +324,8 @@ fn assert_thinned(pool: &Pool) {
     }
 }
 
-/// A limit lowered below the length of a file all of whose slabs hold something: hardly a slab is
-/// free then, and what is moved finds its place in those that stay.
+/// Lowers the limit below the size of a file with almost no free slabs, so moved blocks must fit in
+/// the surviving slabs.
 #[test]
 #[ignore = "slow"]
 fn a_limit_below_a_file_without_free_slabs_is_reached() {
@@ -345,7 +344,8 @@ fn a_limit_below_a_file_without_free_slabs_is_reached() {
     pool.assert_sound();
 }
 
-/// No pass moves a tree that waits to be freed, and one so small changes no figure when it goes.
+/// Compaction does not move dropped trees, and freeing such a small one barely changes the usage
+/// figures.
 #[test]
 #[ignore = "slow"]
 fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {
@@ -364,8 +364,8 @@ fn a_pool_that_is_too_long_shrinks_once_its_end_is_free() {
     pool.assert_sound();
 }
 
-/// A full pool all of whose slabs hold a little: a pass that leaves the last slabs to writers gets
-/// nowhere, and that keeps none from one that writers wait for.
+/// In a full pool of sparse slabs, a pass that yields to writers gains nothing. That must not
+/// prevent a last-resort pass.
 #[test]
 #[ignore = "slow"]
 fn a_full_pool_is_packed_once_writers_wait() {
@@ -387,8 +387,8 @@ fn a_full_pool_is_packed_once_writers_wait() {
     pool.assert_sound();
 }
 
-/// A pass that leaves the last slabs to writers, and so moves nothing, ends by itself: nothing has died that
-/// a commit could free, and none comes where nobody writes.
+/// A pass that yields to writers and moves nothing must finish by itself: there are no dead blocks,
+/// and an idle pool does not checkpoint.
 #[test]
 #[ignore = "slow"]
 fn a_pass_that_moves_nothing_waits_for_no_commit() {
@@ -405,11 +405,11 @@ fn a_pass_that_moves_nothing_waits_for_no_commit() {
     }
     assert!(!pass.is_running() && pool.store.seal().is_none(), "{:?}", pass.done());
     assert_eq!(pass.done().blocks, 0);
-    // It has kept none from one that writers wait for.
+    // A last-resort pass is still possible.
     assert!(pool.store.should_evacuate(true));
 }
 
-/// The limit is the shard's; a member that was started for less has addresses for so much.
+/// The limit is per shard, but a member started with less memory has a smaller address reservation.
 #[test]
 #[ignore = "slow"]
 fn a_limit_beyond_what_can_be_mapped_gives_no_room() {
@@ -434,7 +434,7 @@ fn a_limit_beyond_what_can_be_mapped_gives_no_room() {
     pool.assert_sound();
 }
 
-/// Damage to one superblock leads to the epoch before, which the file must be long enough for.
+/// A corrupt superblock falls back to the previous epoch, so the file must be long enough for both.
 fn assert_either_superblock_opens(path: &std::path::Path, options: &PoolOptions) {
     let bytes = std::fs::read(path).unwrap();
     for at in SUPERBLOCK_AT {
@@ -459,7 +459,7 @@ fn what_is_free_at_the_end_goes_back_to_the_file_system() {
         let file_mib = || std::fs::metadata(&path).unwrap().len() >> 20;
         thin_out(&mut pool);
         let long = file_mib();
-        // Somebody still reads what was there before blocks were moved.
+        // A reader pins the state from before compaction.
         let pin = pool.store.pin();
         let mut pass = Evacuation::default();
         for _ in 0..8 {
@@ -487,7 +487,7 @@ fn what_is_free_at_the_end_goes_back_to_the_file_system() {
         assert_thinned(&pool);
         assert_either_superblock_opens(&path, &options);
         pool.assert_sound();
-        // It can grow again, and is found again.
+        // The pool can regrow and reopen.
         thin_out(&mut pool);
         assert_thinned(&pool);
         pool.assert_sound();
@@ -518,7 +518,7 @@ fn a_file_that_a_crash_left_long_is_cut_after_the_next_open() {
     drop(pool);
     let mut pool = open(1000);
     assert!(!pool.store.shrink_some().unwrap(), "too early");
-    // Two commits of nothing are enough.
+    // Two empty checkpoints are enough.
     for _ in 0..2 {
         let sealed = pool.store.seal().expect("it is waited for");
         pool.store.release(pool.committer.commit(sealed).unwrap());
@@ -530,7 +530,7 @@ fn a_file_that_a_crash_left_long_is_cut_after_the_next_open() {
     pool.assert_sound();
 }
 
-/// Writers of a full cache wait for this pass, so it must not cost as much as the pool is large.
+/// Writers to a full cache wait for this pass, so its cost must not scale with the pool.
 #[test]
 #[ignore = "slow"]
 fn a_full_pool_frees_slabs_without_a_walk_through_all_keys() {

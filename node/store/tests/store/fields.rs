@@ -1,5 +1,5 @@
-//! Fields of hashes that have a deadline, against a model: time goes on, the pool is killed and opened
-//! again, packed, rolled back. `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
+//! Hash field TTLs against a model, with advancing time, kills, reopens, compaction and rollbacks.
+//! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
 use crate::common::{Rng, assert_sound, seeds};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -52,7 +52,7 @@ impl Pool {
         while self.store.recycle_dead(10_000) {}
     }
 
-    /// What is left when the process is killed behind a commit.
+    /// Checkpoints, simulates a kill, and reopens.
     fn reopen(mut self) -> Pool {
         self.commit();
         let Pool { mem, store, committer, index, now_ms } = self;
@@ -72,7 +72,7 @@ impl Pool {
         }
     }
 
-    /// What a client would see.
+    /// The content visible to a client.
     fn content(&self) -> Content {
         let (view, mut content) = (self.store.view().at(self.now_ms), Content::new());
         for db in 0..2 {
@@ -95,7 +95,7 @@ impl Pool {
         content
     }
 
-    /// Removes what has expired, a few fields at a time, as whoever leads does.
+    /// Removes expired fields a few at a time, as the leader does.
     fn reclaim_fields(&mut self, most: u64) {
         for db in [Db(0), Db(1)] {
             for _ in 0..1000 {
@@ -131,7 +131,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
     vec![b'a' + rng.below(26) as u8; len]
 }
 
-/// One change of a hash, of its fields' deadlines too.
+/// Applies one random change to a hash's fields or their TTLs.
 fn change(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
     let (db, now_ms) = (rng.below(2), pool.now_ms);
     let name = format!("hash:{}", rng.below(4)).into_bytes();
@@ -193,7 +193,7 @@ fn move_keys(pool: &mut Pool, model: &mut Content, rng: &mut Rng) {
             let moved = pool.store.rename(Db(from.0), &here, Db(to.0), &there).unwrap();
             match model.remove(&from) {
                 Some(fields) => drop(model.insert(to, fields)),
-                // It may still be stored, with nothing in it that has not expired.
+                // The hash may still be stored with all its fields expired.
                 None if moved => drop(model.remove(&to)),
                 None => {}
             }
@@ -264,7 +264,7 @@ fn expiring_fields_agree_with_a_model() {
         pool.now_ms += 1000;
         forget_expired(&mut model, pool.now_ms);
         pool.reclaim_fields(u64::MAX);
-        // Nothing is left of hashes in which all has expired.
+        // Fully expired hashes are gone.
         let stored: u64 = [Db(0), Db(1)].map(|db| pool.store.len(db)).iter().sum();
         assert_eq!(stored, model.len() as u64, "seed {seed}");
         assert_eq!(pool.content(), model, "seed {seed}");
@@ -275,7 +275,7 @@ fn expiring_fields_agree_with_a_model() {
     }
 }
 
-/// Builds before such fields would take them for damage.
+/// Older builds would treat such fields as corruption.
 #[test]
 fn a_pool_is_marked_with_the_first_deadline_of_a_field_and_stays_so() {
     let mut pool = Pool::new();
@@ -300,7 +300,7 @@ fn a_pool_is_marked_with_the_first_deadline_of_a_field_and_stays_so() {
     assert!(is_marked(&pool), "a restart forgets it");
 }
 
-/// The same of streams that keep what builds before would not understand.
+/// Likewise for streams with metadata that older builds do not support.
 #[test]
 fn a_pool_is_marked_with_the_first_such_stream_and_stays_so() {
     let mut pool = Pool::new();
@@ -324,7 +324,7 @@ fn a_pool_is_marked_with_the_first_such_stream_and_stays_so() {
     }
 }
 
-/// Else the slabs that they lie in would never be free for other sizes.
+/// Otherwise their slabs could never be reused for other sizes.
 #[test]
 fn deadlines_are_moved_out_of_slabs_that_are_emptied() {
     let mut pool = Pool::new();
@@ -343,7 +343,7 @@ fn deadlines_are_moved_out_of_slabs_that_are_emptied() {
     drop(pool.reopen());
 }
 
-/// Draws meet each field that is there as often as any other, and never one that has expired.
+/// Sampling is uniform over live fields, and never returns an expired one.
 #[test]
 #[ignore = "slow"]
 fn draws_pass_over_what_has_expired() {

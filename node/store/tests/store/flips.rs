@@ -1,7 +1,8 @@
-//! A flipped bit anywhere in a pool: what is read afterwards is right, or an error; never wrong.
+//! After a bit flip anywhere in a pool, a read returns the correct data or an error, never wrong
+//! data.
 //!
-//! `CAIRN_SEEDS=N` makes N flips anywhere, and N times as many in each structure: with 2 or more in
-//! every bit of its header, from 512 on in every byte of it.
+//! `CAIRN_SEEDS=N` makes N random flips, and N times as many in each structure. From 2 on that
+//! covers every header bit, and from 512 on every byte.
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check;
@@ -81,7 +82,7 @@ fn fill() -> (Arc<Mem>, Store, Committer) {
     (mem, store, committer)
 }
 
-/// The same with nothing left to reclaim, closed in order, and what it holds.
+/// Returns the bytes and content of a filled, fully reclaimed and cleanly closed pool.
 fn pool() -> (Vec<u8>, Content) {
     let (mem, mut store, mut committer) = fill();
     while store.reclaim(1000).unwrap() {}
@@ -151,7 +152,7 @@ fn read_all(store: &Store) -> Result<Content, StoreError> {
     Ok(out)
 }
 
-/// Bytes that mean something: in superblocks, in records that count, in blocks in use.
+/// Returns the ranges of all nonzero pages.
 fn used_ranges(bytes: &[u8]) -> Vec<(usize, usize)> {
     let chunks = bytes.chunks(4096).enumerate();
     let used = chunks.filter(|(_, page)| page.iter().any(|&byte| byte != 0));
@@ -195,8 +196,7 @@ fn nothing_wrong_is_ever_read_from_a_pool_with_a_flipped_bit() {
     assert!(errors > flips as u32 / 10, "{errors} of {flips}");
 }
 
-/// A pool with an instance of every kind of block, dropped trees and what snapshots leave among
-/// them.
+/// A pool with every kind of block, including dropped trees and snapshot garbage.
 fn pool_of_everything() -> (Vec<u8>, Content) {
     let (mem, mut store, mut committer) = fill();
     for n in 0..30 {
@@ -217,10 +217,10 @@ fn word(bytes: &[u8], at: u64) -> u64 {
     u64::from_le_bytes(bytes[at as usize..at as usize + 8].try_into().unwrap())
 }
 
-/// A structure: what it is, where, and its bytes.
+/// A structure's name, offset and length.
 type Place = (String, u64, usize);
 
-/// Slabs that have a record, and where the newer copy of it lies.
+/// Slabs that have a record, each with the offset of its newer copy.
 fn records_in_use(bytes: &[u8]) -> Vec<(u64, u64)> {
     let fits = |extent: u64| layout::file_bytes(extent + 1) <= bytes.len() as u64;
     let extents = (0u64..).take_while(|&extent| fits(extent)).count() as u64;
@@ -309,16 +309,16 @@ fn opened(pages: &Pages) -> Result<(Store, Committer), StoreError> {
     Store::open(mem, &OPTIONS).map(|(store, committer, _)| (store, committer))
 }
 
-/// Who came by a flip.
+/// How a flip was detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Found {
-    /// A deep check did.
+    /// By a deep check.
     by_check: bool,
-    /// An open, a read or a write did, and was refused.
+    /// By a failed open, read or write.
     by_use: bool,
 }
 
-/// Judges a flipped pool: looked at, read, and written to.
+/// Checks, reads and writes a pool with a flipped bit.
 ///
 /// # Errors
 /// A wrong answer, or a panic.
@@ -360,8 +360,8 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     let changed = read_all(&store).unwrap();
     let (mut flips, mut not_met, mut wrong) = (0, 0, Vec::new());
     let times = seeds().unwrap_or(1).max(1) as usize;
-    // What a dropped snapshot kept, and no other sees, only waits to be freed: a check does not look
-    // at it, and nobody reads it.
+    // Blocks retained only by a dropped snapshot just await freeing; neither a check nor a read
+    // touches them.
     let is_needed = |&(at, len): &(u64, usize)| {
         let mut blank = bytes.clone();
         blank[at as usize..at as usize + len].fill(0xa5);
@@ -370,7 +370,7 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     };
     for (name, at, len) in structures(&bytes, is_needed) {
         let step = (len / (32 * times)).max(1);
-        // Headers byte by byte: each field of them is its own.
+        // Flip every header byte, since each field has its own meaning.
         let header = (0..layout::HEADER.min(len)).filter(|byte| byte % step != 0);
         for byte in (0..len).step_by(step).chain(header) {
             let drawn = cairn_store::hash::mix(at + byte as u64) % 8;
@@ -395,8 +395,8 @@ fn a_flip_in_any_byte_of_any_structure_is_found_and_never_answered_wrong() {
     assert!(wrong.is_empty(), "{} of {flips}: {wrong:#?}", wrong.len());
 }
 
-/// A block of an earlier run whose birth was lifted into this one is not taken for one that this run
-/// is writing, once what it claims to be of is committed.
+/// A block whose birth epoch was corrupted into the current run must be verified once that epoch is
+/// checkpointed.
 #[test]
 fn a_birth_lifted_into_this_run_is_no_excuse() {
     let (mem, mut store, mut committer) = fill();
@@ -406,7 +406,7 @@ fn a_birth_lifted_into_this_run_is_no_excuse() {
     put(&mut store, b"lifted");
     committer.commit_now(&mut store).unwrap();
     let (bytes, _) = closed(&mem, &store, &mut committer);
-    // The epochs that a run takes are always the same.
+    // Epoch numbering is deterministic.
     let (store, _) = opened(&Pages::of(&bytes)).unwrap();
     let claimed = store.epoch().0;
     let at = store.get(Db(0), &store.key(b"lifted")).unwrap().unwrap().offset();
@@ -429,10 +429,10 @@ fn blocks_of(bytes: &[u8], kind: u8) -> Vec<(u64, usize)> {
     places.filter(|place| place.0 == name).map(|(_, at, len)| (at, len)).collect()
 }
 
-/// Takes everything there is out of a pool, frees it, and lives on.
+/// Drops and reclaims everything in a pool, then writes new keys.
 ///
 /// # Errors
-/// What a writer is told by whom damage is met before it is logged.
+/// Corruption that a writer would detect before logging its operation.
 fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(), StoreError> {
     for db in Db::fixed() {
         store.drop_db(db)?;
@@ -463,8 +463,8 @@ fn clear_and_live_on(store: &mut Store, committer: &mut Committer) -> Result<(),
     Ok(())
 }
 
-/// What is damaged of what was dropped, or of a snapshot that was, costs its room and nothing else:
-/// the rest is freed, and a check names what is lost.
+/// Corruption in a dropped tree or snapshot only leaks its space. The rest is freed, and a check
+/// reports the leak.
 // Promise: failures.md#while-a-node-runs
 #[test]
 #[ignore = "slow"]
@@ -493,7 +493,7 @@ fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
                 leaks += u32::from(store.leaked().pieces > 0);
                 let usage = store.usage();
                 let why = format!("kind {kind}, byte {byte} of {at}");
-                // A list of what was dropped leads to more than any other block.
+                // A dropped-tree page references more data than any other block.
                 let more = if kind == layout::kind::DROPPED { 1 << 20 } else { 200 << 10 };
                 assert!(usage.live_bytes < whole + more, "{why}: {usage:?}");
                 committer.close().unwrap();
@@ -511,8 +511,8 @@ fn damage_in_what_was_dropped_leaks_and_the_rest_is_freed() {
     assert!(leaks > 50, "{leaks}");
 }
 
-/// What a snapshot keeps beyond a damaged page is entered on a new one: nothing piles up in memory, and
-/// snapshots can be taken, dropped and rolled back to.
+/// After a corrupt dead-list page, retained blocks go on a new page. Nothing accumulates in memory,
+/// and snapshots can still be taken, dropped and rolled back to.
 #[test]
 fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
     let (bytes, _) = pool_of_everything();
@@ -526,7 +526,7 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
                 let (mut store, mut committer) = opened(&pages).unwrap();
                 none_leaked(&store);
                 store.drop_db(Db(1)).unwrap();
-                // Of garbage that is damaged the rest stays where it is, and that is told elsewhere.
+                // Corrupt garbage leaks, and is reported separately.
                 while store.reclaim(1000).unwrap() {}
                 committer.commit_now(&mut store).unwrap();
                 met += u32::from(store.leaked().first_at == Some(at));
@@ -548,8 +548,7 @@ fn a_damaged_page_of_kept_blocks_leaks_and_the_next_ones_are_entered() {
     assert!(met >= 15, "{met}");
 }
 
-/// A slab whose record is damaged counts as full: everything else can be written, and what dies in it
-/// stays where it is.
+/// A slab with a corrupt record counts as full. Other writes succeed, and its dead blocks leak.
 #[test]
 #[ignore = "slow"]
 fn a_damaged_slab_record_costs_its_slab() {
@@ -597,7 +596,7 @@ fn damaged_snapshots_leave_the_data_readable() {
         let reason = found.read_only.expect("may only be read");
         assert!(reason.contains("snapshots") && reason.contains("restore"), "{reason}");
         let same = |found: Result<Content, StoreError>| match found {
-            // Of the snapshots nothing is known.
+            // The snapshots are unreadable.
             Err(StoreError::Corrupt(_)) => true,
             other => panic!("{other:?}"),
         };
@@ -607,7 +606,7 @@ fn damaged_snapshots_leave_the_data_readable() {
             let value = found.map(|record| record.value().to_vec().unwrap());
             assert_eq!(&value.into_iter().collect::<Vec<_>>(), values);
         }
-        // A replay writes to free places alone.
+        // A replay writes only to free blocks.
         let committed = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
         for n in 0..500 {
             let name = format!("{{tag}}key:{n}").into_bytes();
@@ -625,14 +624,14 @@ fn damaged_snapshots_leave_the_data_readable() {
     }
 }
 
-/// A record that is damaged so that it looks like one of an interrupted commit is not wiped: the copy
-/// beside it would be taken for what counts.
+/// A corrupt record that looks like one from an interrupted checkpoint must not be zeroed, or the
+/// other copy would become current.
 #[test]
 fn a_damaged_record_is_not_wiped_with_those_of_an_interrupted_commit() {
     use cairn_store::alloc::record::{Committed, no_bits, read, wipe_void, write};
     let len = layout::file_bytes(1) as usize;
-    // The epochs of both copies; the later one is the damaged one. The pool was opened at 10, and is
-    // at 2000 when it is swept.
+    // The epochs of both copies; the later one is the corrupt one. The pool was opened at 10, and
+    // is at 2000 when it is swept.
     for (older, newer) in [(5, 7), (5, 10), (10, 1500), (1400, 1500)] {
         for copy in [0, 1] {
             let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(&vec![0; len], CAPACITY))));
@@ -656,14 +655,13 @@ fn a_damaged_record_is_not_wiped_with_those_of_an_interrupted_commit() {
     }
 }
 
-/// The same while the run that finds it goes on: it has opened the pool at an earlier epoch than the
-/// sweep comes at.
+/// Likewise within the sweeping process, which opened the pool at an earlier epoch than the sweep.
 #[test]
 #[ignore = "slow"]
 fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
     let (mem, store, committer) = fill();
     let wanted = read_all(&store).unwrap();
-    // A crash: the epochs that the run had set aside are void.
+    // Crash, so that the run's reserved epochs are aborted.
     drop((store, committer));
     let bytes = mem.bytes(0, mem.media().len() as usize).unwrap().to_vec();
     let records = records_in_use(&bytes);
@@ -673,7 +671,7 @@ fn a_damaged_record_that_a_sweep_meets_stays_damaged_for_the_run_that_swept() {
         let byte = at + layout::record::EPOCH as u64 + 2;
         pages.write(byte, &[bytes[byte as usize] ^ 1]);
         let (mut store, mut committer) = opened(&pages).unwrap();
-        // A commit of nothing: no record is looked at before the sweep.
+        // An empty checkpoint, so that no record is read before the sweep.
         store.set_applied(Term(1), LogIndex(1), 0);
         committer.commit_now(&mut store).unwrap();
         assert!(!committer.sweep(u64::MAX).unwrap());

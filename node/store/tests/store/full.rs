@@ -1,5 +1,4 @@
-//! What a full pool leaves: whatever finds no room has changed nothing, whichever step of it that
-//! was.
+//! Full pools: an operation that runs out of space at any step changes nothing.
 
 use cairn_protocol::seeds::seeds;
 
@@ -27,7 +26,7 @@ struct Model {
     list: Vec<Vec<u8>>,
 }
 
-/// Whether it was done; anything but a lack of room is a mistake.
+/// Whether the operation succeeded. Panics on any error but a full pool.
 fn done<T>(outcome: Result<T, StoreError>) -> bool {
     match outcome {
         Ok(_) => true,
@@ -40,7 +39,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
     vec![b'v'; [3, 40, 990, 1500, 40_000][rng.below(5) as usize]]
 }
 
-/// Changes one of the collections by one element; says whether there was room.
+/// Changes one element of one collection. Returns whether it fit.
 fn step(store: &mut Store, model: &mut Model, rng: &mut Rng) -> bool {
     let name = format!("member:{}", rng.below(20_000)).into_bytes();
     match rng.below(3) {
@@ -144,7 +143,7 @@ fn what_finds_no_room_has_changed_nothing() {
         committer.commit_now(&mut store).unwrap();
         let mut fulls = 0;
         for n in 0..100_000u64 {
-            // Filled up with blocks of all sizes, of which some go again.
+            // Fill with blocks of all sizes, and free some again.
             let name = format!("filler:{}", rng.below(500));
             let key = store.key(name.as_bytes());
             let len = [20, 60, 100, 240, 480, 900, 4000][rng.below(7) as usize];
@@ -194,7 +193,7 @@ fn room_in_extents_that_were_not_looked_at_yet_is_found_after_an_open() {
         keys += 1;
     }
     committer.commit_now(&mut store).unwrap();
-    // The last ones lie in the last extents.
+    // The last keys are in the last extents.
     for n in keys - 200..keys {
         assert!(store.remove(DB, &store.key(&name(n))).unwrap());
     }
@@ -207,11 +206,11 @@ fn room_in_extents_that_were_not_looked_at_yet_is_found_after_an_open() {
     store.put(DB, &store.key(b"another"), TEXT, &value).unwrap();
 }
 
-/// A medium whose disk is full once it is said to be.
+/// A medium whose disk can be marked as full.
 struct Disk {
     heap: HeapMedia,
     is_full: AtomicBool,
-    /// Where the last range ends that was set aside.
+    /// End of the preallocated space.
     aside_upto: AtomicU64,
 }
 
@@ -230,7 +229,7 @@ impl Disk {
     }
 }
 
-// SAFETY: forwards to a medium that keeps the promises.
+// SAFETY: delegates to a medium that upholds the contract.
 unsafe impl Media for Disk {
     fn medium(&self) -> Medium {
         self.heap.medium()
@@ -272,7 +271,7 @@ fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() 
     let (mut store, mut committer, _) = Store::open(mem.clone(), &options).unwrap();
     let name = |n: u64| format!("key:{n}").into_bytes();
     let value = vec![b'v'; 16_000];
-    // Some 40 extents, and room is in the middle of them.
+    // About 40 extents, with free space in the middle.
     let keys = 80 << 20 >> 14;
     for n in 0..keys {
         store.put(DB, &store.key(&name(n)), TEXT, &value).unwrap();
@@ -292,7 +291,7 @@ fn a_full_disk_halts_no_write_while_extents_that_were_not_looked_at_have_room() 
     for n in 0..300 {
         put(n).unwrap();
     }
-    // And what the disk says is told when nothing else is left.
+    // The disk error is reported once no other space is left.
     let refused = (300..1000).find_map(|n| put(n).err());
     assert!(matches!(refused, Some(StoreError::Io { .. })), "{refused:?}");
 }
@@ -351,7 +350,7 @@ fn a_pool_that_is_running_out_of_slabs_says_so_before_it_is_full() {
             cramped_at.get_or_insert(puts);
         }
     }
-    // Full is what has not even the slabs that a change may need; there is a mebibyte between.
+    // The pool is full once it lacks the slabs for one change, about 1 MiB after the warning.
     let cramped_at = cramped_at.expect("it was said");
     println!("cramped after {cramped_at}, full after {puts}");
     assert!((cramped_at + 50..cramped_at + 200).contains(&puts));

@@ -8,7 +8,7 @@ fn edits(rng: &mut Rng) -> Vec<u8> {
     (0..=rng.below(32)).map(|_| rng.next_u64() as u8).collect()
 }
 
-/// Edits whose checksums were made to fit again.
+/// Includes mutations with recomputed checksums.
 // Promise: failures.md#while-a-node-runs
 #[test]
 fn no_pool_makes_its_reader_panic() {

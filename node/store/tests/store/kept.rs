@@ -1,5 +1,5 @@
-//! Snapshots in pools that are full: what they keep takes pages of its own, and those find room, or
-//! wait for it, and nothing is lost meanwhile.
+//! Snapshots in full pools: their dead lists need pages, which either fit or wait for space without
+//! losing blocks.
 
 use crate::common::{Rng, assert_sound, seeds};
 use cairn_store::media::HeapMedia;
@@ -31,7 +31,7 @@ impl Pool {
         Pool { mem, store, committer, capacity_bytes }
     }
 
-    /// What is left when the process is killed.
+    /// Simulates a kill and reopens.
     fn reopen(self) -> Pool {
         let Pool { mem, store, committer, capacity_bytes } = self;
         drop((store, committer));
@@ -43,7 +43,7 @@ impl Pool {
         self.committer.commit_now(&mut self.store).unwrap();
     }
 
-    /// What goes on between two ticks while nobody writes.
+    /// Runs one tick of background work on an idle pool.
     fn tick(&mut self) {
         self.commit();
         if self.store.is_tight() {
@@ -76,7 +76,7 @@ impl Pool {
         }
     }
 
-    /// Puts short keys until there is no room; returns how many.
+    /// Puts small keys until the pool is full. Returns their number.
     fn fill(&mut self) -> u64 {
         for n in 0.. {
             let name = format!("k{n:08}");
@@ -123,8 +123,8 @@ fn a_snapshot_of_a_full_pool_is_dropped_in_what_room_there_is() {
     }
 }
 
-/// Histories of puts, deletes, flushes, snapshots and kills in a pool that is nearly always full:
-/// nothing fails but for lack of room before it is begun, and every block is accounted for.
+/// Random puts, deletes, flushes, snapshots and kills in a nearly full pool. Operations fail only
+/// up front, for lack of space, and every block is accounted for.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -156,7 +156,7 @@ fn nothing_is_lost_where_snapshots_fill_a_pool() {
                 7 => {
                     for _ in 0..2000 {
                         let name = format!("k{:08}", rng.below(150_000));
-                        // As operations are held against the room there is.
+                        // Mimic admission control.
                         let demand = cairn_store::Demand::of_nodes(64 << 10);
                         let spare = cairn_store::Spare::Snapshots;
                         if pool.store.room_left().takes(&demand, spare) {
@@ -183,8 +183,8 @@ fn nothing_is_lost_where_snapshots_fill_a_pool() {
     }
 }
 
-/// What it takes to drop a snapshot and to free what it kept depends on what that is, not on how many others were
-/// dropped before it and wait.
+/// The cost of dropping a snapshot depends on what it retains, not on how many dropped snapshots
+/// are queued.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 fn thousands_of_snapshots_are_dropped_as_quickly_as_some() {
@@ -218,6 +218,6 @@ fn thousands_of_snapshots_are_dropped_as_quickly_as_some() {
         println!("{some:?} each of 200, {thousands:?} each of 4000");
         thousands < some * 4
     };
-    // The machine may have had other things to do.
+    // Retry, since the machine may be busy.
     assert!((0..3).any(|_| is_even()));
 }

@@ -84,7 +84,7 @@ fn members_stand_in_the_order_of_their_bytes() {
     let mut names: Vec<Vec<u8>> =
         LENGTHS[..7].iter().flat_map(|&len| [name(len, b'a'), name(len, b'z')]).collect();
     names.extend([b"m".to_vec(), b"nn".to_vec(), b"o".to_vec(), vec![]]);
-    // Each of these is how the next one begins.
+    // Each is a prefix of the next.
     names.extend([14_999, 15_003, 16_368, 33_000, 33_001].map(|len| vec![b'n'; len]));
     let key = store.key(b"zset");
     store
@@ -120,7 +120,7 @@ fn members_stand_in_the_order_of_their_bytes() {
     assert_sound(&mem);
 }
 
-/// Else the slabs that they lie in would never be free for other sizes.
+/// Otherwise their slabs could never be reused for other sizes.
 #[test]
 fn their_chunks_are_moved_out_of_slabs_that_are_emptied() {
     let (mem, mut store, mut committer) = open();
@@ -133,7 +133,7 @@ fn their_chunks_are_moved_out_of_slabs_that_are_emptied() {
     let (mut pass, mut steps) = (Evacuation::of_everything(), 0..1000);
     while store.evacuate(&mut pass, 300, true).unwrap() != Progress::Done {
         assert!(steps.next().is_some(), "it comes to no end");
-        // An epoch with nothing in it is none.
+        // An empty epoch would not be checkpointed.
         store.put(DB, &store.key(b"tick"), TEXT, b"").unwrap();
         committer.commit_now(&mut store).unwrap();
     }

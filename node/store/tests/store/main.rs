@@ -1,4 +1,4 @@
-//! The store through its public face. These tests are one program, so that it is linked once.
+//! Tests of the store's public API, in one binary so that it is linked once.
 
 mod backup;
 mod collections;

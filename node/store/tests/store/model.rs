@@ -1,4 +1,4 @@
-//! Random histories against std's maps, with commits, crashes and reopens among the operations.
+//! Random histories against std's maps, with checkpoints, crashes and reopens among the operations.
 //!
 //! `CAIRN_SEEDS=N` runs N seeds, `CAIRN_SEED=S` replays one.
 
@@ -24,7 +24,7 @@ const CAPACITY: u64 = 64 << 20;
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
 
-/// What a key holds.
+/// A key's value in the model.
 #[derive(Debug, Clone, PartialEq)]
 enum Kept {
     Text(Vec<u8>),
@@ -55,7 +55,7 @@ impl Default for Kept {
 
 type Content = BTreeMap<(u64, Vec<u8>), (Kept, Option<u64>)>;
 
-/// What a key of the store holds.
+/// Reads a stored value into the model's form.
 fn kept<'a>(view: &View<'a>, record: &Record<'a>) -> Kept {
     let Some(tree) = view.tree(record) else {
         return Kept::Text(record.value().to_vec().unwrap());
@@ -82,7 +82,7 @@ fn kept<'a>(view: &View<'a>, record: &Record<'a>) -> Kept {
     Kept::Members(members)
 }
 
-/// The members of a sorted set, having seen that they stand in order.
+/// Reads a sorted set's members, asserting their order.
 fn ranked(tree: &Tree<'_>) -> BTreeMap<Vec<u8>, i64> {
     let (mut members, mut order) = (BTreeMap::new(), Vec::new());
     tree.ranked(0, false, &mut |name, score| {
@@ -97,7 +97,7 @@ fn ranked(tree: &Tree<'_>) -> BTreeMap<Vec<u8>, i64> {
     members
 }
 
-/// The elements of a list, having seen that they are the same backwards.
+/// Reads a list's elements, asserting that both directions agree.
 fn elements(tree: &Tree<'_>) -> Vec<Vec<u8>> {
     let mut both = [false, true].map(|reverse| {
         let mut elements = Vec::new();
@@ -140,7 +140,7 @@ fn content(view: View<'_>) -> Content {
     out
 }
 
-/// A name that does not fit in a block, with the beginning that all such have.
+/// A name that does not fit in a blob. All such names share a prefix.
 fn long_name(n: u64) -> Vec<u8> {
     let len = [15_001, 16_368, 16_369, 40_000][n as usize % 4];
     let mut name = vec![b'x'; len];
@@ -193,7 +193,7 @@ fn member(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-/// Makes a key a collection; sometimes an empty one, sometimes one that is given up.
+/// Builds a collection, which is sometimes empty or aborted.
 fn build(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Vec<u8>)) {
     let deadline_ms = deadline(rng);
     let mut members = BTreeMap::new();
@@ -362,15 +362,15 @@ fn edit_list(store: &mut Store, model: &mut Content, rng: &mut Rng, at: (u64, Ve
     }
 }
 
-/// One of the databases, or what follows from it.
+/// Picks a database or its derived data.
 fn any_db(rng: &mut Rng) -> u64 {
     let db = databases::any(rng);
     if rng.below(5) == 0 { db.derived().0 } else { db.0 }
 }
 
-/// One random operation on both.
+/// Applies one random operation to the store and the model.
 fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
-    // Names may be long once this was agreed on.
+    // Enables long names.
     store.fill_limit();
     let db = any_db(rng);
     let name = key_name(rng, universe);
@@ -468,7 +468,7 @@ fn step(store: &mut Store, model: &mut Content, rng: &mut Rng, universe: u64) {
     assert_eq!(store.len(Db(db)), model.keys().filter(|(d, _)| *d == db).count() as u64);
 }
 
-/// Does some of a pass that moves everything, beginning one if none is under way.
+/// Runs a few steps of exhaustive compaction, starting a pass if needed.
 fn evacuate(store: &mut Store, pass: &mut Evacuation, rng: &mut Rng) {
     let budget = 1 + rng.below(200) as usize;
     for _ in 0..rng.below(40) {
@@ -481,7 +481,7 @@ fn evacuate(store: &mut Store, pass: &mut Evacuation, rng: &mut Rng) {
     }
 }
 
-/// Cuts some of what the file is too long by, if the time has come for that.
+/// Truncates part of the file's surplus, if allowed.
 fn give_back(store: &mut Store, rng: &mut Rng) {
     let before = store.mem_arc().media().len();
     for _ in 0..rng.below(4) {
@@ -490,7 +490,7 @@ fn give_back(store: &mut Store, rng: &mut Rng) {
     CUT_BYTES.fetch_add(before - store.mem_arc().media().len(), Ordering::Relaxed);
 }
 
-/// What all tests here have cut off.
+/// Total bytes truncated by all tests here.
 static CUT_BYTES: AtomicU64 = AtomicU64::new(0);
 
 fn commit(store: &mut Store, committer: &mut Committer) {
@@ -500,8 +500,8 @@ fn commit(store: &mut Store, committer: &mut Committer) {
     }
 }
 
-/// Takes note of a commit, and looks at every block as the scrubber would: nothing was damaged, so
-/// nothing may look so, the dead among it that pins or the fall-back root may still see.
+/// Releases a checkpoint and scrubs the pool. No block may look corrupt, including dead ones still
+/// visible to pins or the fallback root.
 fn release(store: &mut Store, published: Published) {
     store.release(published);
     for extent in 0..store.extents() {
@@ -601,7 +601,7 @@ fn histories_agree_with_a_map_and_survive_crashes() {
     assert!(cut_mib > 0 || seeds(12).count() < 12);
 }
 
-/// Looks at what somebody has held for a while.
+/// Asserts that a held pin still sees its original content.
 fn see(held: Option<(Pin, Content)>) {
     if let Some((pin, model)) = held {
         assert!(content(pin.view()) == model, "a pin keeps what it saw");
@@ -612,7 +612,7 @@ fn hidden(model: &Content) -> u64 {
     model.keys().filter(|(db, _)| Db(*db).is_derived()).count() as u64
 }
 
-/// Opens what a crash left and says what is in it, having checked all of it.
+/// Opens and deep-checks a crash image, and returns its content.
 fn recover(image: &[u8]) -> Result<Content, String> {
     let media = HeapMedia::with_bytes(image, CAPACITY);
     let mem = Arc::new(Mem::new(Box::new(media)));
@@ -624,8 +624,8 @@ fn recover(image: &[u8]) -> Result<Content, String> {
     Ok(content(store.view()))
 }
 
-/// Images of the persist points of a commit: all of a small one; of a large one a sample, spread
-/// evenly, and the last, where the superblock is written.
+/// Crash images at a checkpoint's persist points: all for a small one; otherwise an even sample
+/// plus the last few, where the superblock is written.
 #[derive(Default)]
 struct Images {
     points: usize,
@@ -664,8 +664,8 @@ impl Images {
     }
 }
 
-/// Runs commits under load and looks at what the persist points would leave; returns how many
-/// images were wrong.
+/// Runs checkpoints under load and checks their crash images. Returns the total and failed image
+/// counts.
 fn crash_at_every_persist_point(
     seed: u64,
     stop_at_first: bool,
@@ -692,7 +692,7 @@ fn crash_at_every_persist_point(
             evacuate(&mut store, &mut pass, &mut rng);
         }
         let Some(sealed) = store.seal() else { continue };
-        // The writer is already at work on the next epoch while this one is committed.
+        // The writer works on the next epoch during this one's checkpoint.
         let after = model.clone();
         let mut next = model.clone();
         for _ in 0..4 {
@@ -749,7 +749,7 @@ struct History {
     snapshots: Vec<(Vec<u8>, Content)>,
 }
 
-/// What a store has of it.
+/// Reads a store's live data and snapshots.
 fn history(store: &Store) -> History {
     let mut snapshots = Vec::new();
     for snapshot in store.snapshots().unwrap().into_iter().rev() {
@@ -839,7 +839,7 @@ fn snapshots_come_and_go_with_rollbacks_and_crashes() {
         assert!(history(&store) == model);
         commit(&mut store, &mut committer);
         assert_sound(&mem);
-        // All of it gone, nothing is left but the root, the catalogue, the rows of derived data and the table, all empty.
+        // After dropping everything, only the empty root, catalog, derived rows and table remain.
         for (name, _) in model.snapshots {
             assert_eq!(store.drop_snapshot(&name).unwrap(), SnapshotOutcome::Done);
         }
@@ -885,7 +885,7 @@ fn a_lost_fence_or_flush_is_caught() {
     assert!(caught(|media| media.lose_flush_every(7)), "every seventh flush");
 }
 
-/// What a member answers while its disk is busy must not depend on that, nor change what lies there.
+/// Reads at startup must neither wait for a busy disk nor modify the file.
 #[test]
 fn a_pool_that_is_opened_early_is_read_and_not_written() {
     let dir = tempfile::tempdir().unwrap();

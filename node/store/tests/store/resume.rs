@@ -1,5 +1,5 @@
-//! A process goes on where the one before has ended only if pool, resume file and log are what that has left.
-//! Whatever of them was put back from a copy, it goes by the last commit, and replays.
+//! A process resumes only from the previous process's own pool, resume file and log. If any was
+//! restored from a copy, it replays from the last checkpoint.
 
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::check::check_file;
@@ -47,7 +47,7 @@ impl Process {
     }
 }
 
-/// What is there after a copy was made, writes went on, and the process was killed.
+/// Copies the files midway through the writes, then simulates a kill. Returns the paths.
 fn killed(dir: &Path) -> (PathBuf, [PathBuf; 2]) {
     let pool = dir.join("pool");
     let mut process = Process::start(&pool);
@@ -67,7 +67,7 @@ fn copy_of(file: &Path) -> PathBuf {
     ))
 }
 
-/// The last entry that the next process finds without a replay; None if it goes by the last commit.
+/// Returns the entry that the next process resumes at, or `None` if it must replay.
 fn go_on(pool: &Path, last: (Term, LogIndex)) -> Option<u64> {
     let (mut store, _, _) = Store::open_file(pool, &OPTIONS).unwrap();
     let resumed = store.resume(BOOT, last).unwrap();

@@ -1,8 +1,7 @@
-//! Pools sent into files: resumed after a restart, put in another's place, refused where there is
-//! no room, and given bytes that nobody honest sends.
+//! Snapshot transfers into files: resuming, installing, lack of space, and forged input.
 //!
-//! `CAIRN_SEED=S` replays one seed of the random ones; `CAIRN_KEYS=N` sends N keys in the one that
-//! measures, and `CAIRN_TRANSFER_DIR` says where.
+//! `CAIRN_SEED=S` replays one seed. For the timing test, `CAIRN_KEYS=N` sets the number of keys and
+//! `CAIRN_TRANSFER_DIR` the directory.
 
 use crate::common::{Rng, commit};
 use cairn_store::check::check_file;
@@ -31,7 +30,7 @@ fn value(n: u64) -> Vec<u8> {
     vec![n as u8; 100]
 }
 
-/// A pool of `keys` keys in a file, in some commits, a collection and a snapshot with it.
+/// Builds a pool file with `keys` keys, a collection and a snapshot.
 fn pool(path: &Path, options: &PoolOptions, keys: u64) -> (Store, Committer) {
     let (mut store, mut committer, _) = Store::open_file(path, options).unwrap();
     for n in 0..keys {
@@ -218,8 +217,8 @@ fn what_does_not_fit_is_refused_before_anything_is_written() {
     }
 }
 
-/// A sender whose build has a feature more that others may ignore: its superblock says so, and its
-/// chunks name that superblock.
+/// The sender has an unknown `compat` feature, which changes the superblock checksum that its
+/// chunks reference.
 #[test]
 fn a_feature_that_may_be_ignored_does_not_keep_a_pool_from_arriving() {
     let dir = Dir::new();
@@ -337,7 +336,7 @@ fn a_replaced_pool_is_not_sent_on() {
     assert!(matches!(error, TransferError::Replaced), "{error}");
 }
 
-/// How long it takes: printed, not judged.
+/// Prints timings without asserting on them.
 #[test]
 fn sending_many_keys_is_measured() {
     let keys = std::env::var("CAIRN_KEYS").ok().and_then(|keys| keys.parse().ok());

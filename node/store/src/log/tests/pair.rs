@@ -248,7 +248,7 @@ fn sound(mem: &Arc<Mem>) -> Result<()> {
     if report.is_clean() { Ok(()) } else { Err(format!("{:?}", report.problems)) }
 }
 
-/// Pool and log crash together at every change of either, one superblock damaged or none.
+/// Crashes pool and log together at every change to either, with and without a corrupt superblock.
 // Promise: consistency.md#durability
 #[test]
 fn pool_and_log_come_back_to_the_last_durable_entry() {
@@ -263,7 +263,7 @@ fn pool_and_log_come_back_to_the_last_durable_entry() {
     println!("{total} images");
 }
 
-/// Purged to what the newest root holds, the log could not replay what a damaged one costs.
+/// A log purged up to the newest root cannot replay the entries lost with a corrupt superblock.
 #[test]
 fn a_log_purged_too_far_is_caught() {
     let tale = tale(1, |published| published.applied);

@@ -1,9 +1,9 @@
-//! What a pool holds, in terms that can be compared.
+//! A comparable representation of a pool's content.
 
 use cairn_store::{Db, Record, Store, StoreError, Type, View};
 use std::collections::BTreeMap;
 
-/// By database and key: the value, spelled out, and the deadline.
+/// Serialized value and expiry time, by database and key.
 pub type Content = BTreeMap<(u64, Vec<u8>), (Vec<u8>, Option<u64>)>;
 
 /// The live data, each snapshot's, and the last entry applied.
@@ -19,7 +19,7 @@ fn spell(out: &mut Vec<u8>, part: &[u8]) {
     out.extend_from_slice(part);
 }
 
-/// A value as bytes: of a collection the elements, those without an order by name.
+/// Serializes a value. Unordered collections are sorted by name.
 fn value(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, StoreError> {
     let Some(tree) = view.tree(record) else { return record.value().to_vec() };
     let mut out = Vec::new();

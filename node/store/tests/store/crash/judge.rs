@@ -1,4 +1,4 @@
-//! What a crash may leave, image by image, and whether each is what was promised.
+//! Generates crash images and checks each against the durability guarantees.
 
 use super::content::history;
 use super::life::{CAPACITY, OPTIONS, State, Story, meta};
@@ -16,31 +16,31 @@ use std::sync::Arc;
 /// How many of the possible images are looked at.
 #[derive(Clone, Copy)]
 pub struct Effort {
-    /// With so many units at most that are not durable, every subset of them.
+    /// With at most this many dirty units, try every subset.
     pub few: usize,
-    /// With more, so many of them alone, and as many missing; and as many pages.
+    /// With more, try this many units and pages each alone and each omitted.
     pub each: usize,
-    /// And so many at random.
+    /// Number of additional random images.
     pub random: u64,
-    /// Of the moments, one in so many.
+    /// Check one crash point in this many.
     pub stride: u64,
 }
 
-/// What became of a story.
+/// The result of checking a scenario.
 #[derive(Default)]
 pub struct Outcome {
     /// Flushes and fences passed.
     pub points: u64,
-    /// Images judged; each was another one.
+    /// Distinct images checked.
     pub images: u64,
-    /// What was wrong, and where.
+    /// Descriptions of the failures.
     pub wrong: Vec<String>,
 }
 
 /// Images that are known to be good for the states that were allowed.
 pub type Seen = HashSet<(u64, usize, usize)>;
 
-/// Judges what crashes would leave all along a story.
+/// Checks the crash images of a whole scenario.
 pub struct Judge<'a> {
     story: &'a Story,
     replay: Replay<'a>,
@@ -56,7 +56,7 @@ pub struct Judge<'a> {
 /// A version of a unit, and which of its words.
 type Choice = (u64, usize, u64);
 
-/// A unit as it was last.
+/// Selects a unit's latest version.
 fn last(&(at, versions): &(u64, usize)) -> Choice {
     (at, versions - 1, u64::MAX)
 }
@@ -82,14 +82,14 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Goes through all of it.
+    /// Checks the whole trace.
     pub fn run(mut self, seen: &mut Seen) -> Outcome {
         let mut changed = true;
         while let Some(event) = self.replay.peek() {
             match event {
                 Event::Flush(site, ..) | Event::Fence(site, _) => {
                     self.outcome.points += 1;
-                    // A pool has its name before an open takes it over.
+                    // The pool has its final name before the checkpointer first writes to it.
                     if self.allowed == (0, 0)
                         && self.story.states[0] == State::Nothing
                         && site.file().ends_with("commit.rs")
@@ -124,7 +124,7 @@ impl<'a> Judge<'a> {
         mix(self.seed)
     }
 
-    /// A crash here.
+    /// Checks crash images at the current point.
     fn moment(&mut self, seen: &mut Seen) {
         self.moments += 1;
         if !self.moments.is_multiple_of(self.effort.stride) {
@@ -148,7 +148,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Stretches of `len` bytes by themselves, and all but them.
+    /// Tries each sampled range of `len` bytes alone, and omitted.
     fn alone_and_missing(&mut self, units: &[(u64, usize)], len: u64, seen: &mut Seen) {
         let mut stretches: Vec<u64> = units.iter().map(|(at, _)| at / len).collect();
         stretches.dedup();
@@ -164,7 +164,7 @@ impl<'a> Judge<'a> {
 
     /// Any units in any version; lines may be torn between words.
     fn at_random(&mut self, units: &[(u64, usize)]) -> Vec<Choice> {
-        // Seldom a unit, every second one, nearly all.
+        // Include few, half or nearly all units.
         let odds = [4, 32, 60][self.next() as usize % 3];
         let torn = self.granularity == Granularity::CacheLine && self.next() & 1 == 1;
         let mut chosen = Vec::new();
@@ -205,7 +205,7 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// Whether an image opens as one of the states that are allowed, is sound, and can be gone on with.
+/// Checks that an image opens as an allowed state, is consistent, and accepts further writes.
 pub fn judge(image: &Pages, allowed: &[State], salt: u64) -> Result<(), String> {
     let judged = catch_unwind(AssertUnwindSafe(|| judge_image(image, allowed, salt)));
     judged.unwrap_or_else(|panic| {
@@ -218,7 +218,7 @@ pub fn judge(image: &Pages, allowed: &[State], salt: u64) -> Result<(), String> 
 fn judge_image(image: &Pages, allowed: &[State], salt: u64) -> Result<(), String> {
     let mem = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(image, CAPACITY))));
     if allowed[0] == State::Nothing {
-        // Whoever looks at it is told, or finds a pool; nobody promised more.
+        // Nothing is guaranteed before the pool is created.
         return Ok(());
     }
     let said = |e: StoreError| e.to_string();
@@ -235,7 +235,7 @@ fn judge_image(image: &Pages, allowed: &[State], salt: u64) -> Result<(), String
     if !allowed.iter().any(fits) {
         return Err(describe(&found.live.len(), orderly, allowed));
     }
-    // Goes on, and dies again in the midst of it.
+    // Keep writing, then crash again.
     if salt & 1 == 1 {
         while committer.sweep(3).map_err(said)? {}
     }

@@ -1,12 +1,11 @@
-//! Large histories: thousands of random operations over all structures, with snapshots, rollbacks,
-//! growth, evacuation and an earlier crash in them. Their moments are too many to try each, so some
-//! are drawn, and of each some images.
+//! Large histories: thousands of random operations on all structures, with snapshots, rollbacks,
+//! growth, compaction and an earlier crash. Crash points and their images are sampled.
 
 use super::life::{Life, Story};
 use cairn_store::hash::mix;
 use cairn_store::{Db, Evacuation, SnapshotOutcome, StoreError, Type};
 
-/// Commits of a history, and operations for each.
+/// Checkpoints per history, and operations per checkpoint.
 const COMMITS: u64 = 16;
 const OPERATIONS: u64 = 70;
 /// Keys that are written over and over.
@@ -20,7 +19,7 @@ struct Writer {
     pass: Evacuation,
 }
 
-/// A history of its own for each seed; every second one goes on from what a crash left.
+/// Generates a history from a seed. Odd seeds start from a crash image.
 pub fn history(seed: u64) -> Story {
     let mut life = Life::create(32);
     if seed % 2 == 1 {
@@ -52,7 +51,7 @@ impl Writer {
                 self.step();
             }
             let ahead = self.below(12);
-            // What the writer is already at while a commit is under way.
+            // Writes made during the checkpoint.
             let next: Vec<(String, Vec<u8>)> = (0..ahead).map(|_| self.text()).collect();
             self.life.commit_while(|life| {
                 for (name, value) in &next {

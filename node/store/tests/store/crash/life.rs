@@ -1,4 +1,4 @@
-//! A pool that lives on a recording medium, and the states it went through.
+//! A pool on a recording medium, and the states that it went through.
 
 use super::content::{History, history};
 use cairn_protocol::ids::{LogIndex, Term};
@@ -11,14 +11,14 @@ pub const CAPACITY: u64 = 24 << 20;
 pub const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [7, 11], new_uuid: [3; 16] };
 
-/// What a crash may leave of a pool.
+/// A state that a crash may recover to.
 #[derive(Clone, PartialEq)]
 pub enum State {
-    /// Nothing that has a name yet.
+    /// The pool does not exist yet.
     Nothing,
-    /// A committed epoch.
+    /// A checkpointed epoch.
     Committed(Arc<History>),
-    /// The same, and the pool was closed in order since.
+    /// A checkpointed epoch, followed by a clean close.
     Closed(Arc<History>),
 }
 
@@ -31,7 +31,7 @@ impl State {
     }
 }
 
-/// A record of what was done to a pool, and the states that its marks name.
+/// A pool's trace, and the states that its marks refer to.
 pub struct Story {
     pub name: &'static str,
     pub trace: Trace,
@@ -60,7 +60,7 @@ impl Life {
         life.marked()
     }
 
-    /// A pool opened on what a crash left.
+    /// Opens a pool from a crash image.
     pub fn reopen(image: &Pages, stride: u64) -> Life {
         let heap = Arc::new(Mem::new(Box::new(HeapMedia::with_pages(image, CAPACITY))));
         let before = Store::open(heap, &OPTIONS).expect("an image that was judged sound").0;
@@ -82,7 +82,7 @@ impl Life {
         Life { media, store, committer, states, index: opened.applied.1.0 }
     }
 
-    /// What there is now is durable.
+    /// Marks the current state as durable.
     fn marked(self) -> Life {
         let last = self.states.len() - 1;
         self.media.mark(last, last);
@@ -115,12 +115,12 @@ impl Life {
         done.unwrap();
     }
 
-    /// Makes what was done durable.
+    /// Writes a checkpoint.
     pub fn commit(&mut self) {
         self.commit_while(|_| {});
     }
 
-    /// Makes what was done durable, while the writer is already at work on what comes next.
+    /// Writes a checkpoint, running `next` after the seal as a concurrent writer would.
     pub fn commit_while(&mut self, next: impl FnOnce(&mut Life)) {
         self.index += 1;
         self.store.set_applied(Term(1), LogIndex(self.index), 1000 + self.index);
@@ -147,8 +147,8 @@ impl Life {
         self.media.mark(last + 1, last + 1);
     }
 
-    /// Commits, is killed between storing the superblock and its fence, and is taken over by a
-    /// process that finds all of that stored.
+    /// Checkpoints, dies between storing the superblock and its fence, and reopens with all stores
+    /// visible.
     pub fn commit_and_die(self) -> Life {
         let Life { media, mut store, mut committer, mut states, index } = self;
         store.set_applied(Term(1), LogIndex(index + 1), 1001 + index);
@@ -169,8 +169,8 @@ impl Life {
         Story { name, trace: self.media.recorded(), states: self.states }
     }
 
-    /// Dies where most was stored and nothing said so: before the fence ahead of the last
-    /// superblock, with everything that was stored on the medium.
+    /// Returns the image just before the fence that precedes the last superblock, with all stores
+    /// persisted. This maximizes the unreferenced data.
     pub fn die_in_last_commit(self) -> Pages {
         let trace = self.media.recorded();
         let fences =

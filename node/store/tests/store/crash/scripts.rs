@@ -4,7 +4,7 @@ use super::life::{Life, Story, meta};
 use cairn_store::media::Pages;
 use cairn_store::{Db, Evacuation, Progress, SnapshotOutcome, StoreError, Type};
 
-/// Every line of code that flushes or fences is met in one of them.
+/// Returns all scenarios. Together they cover every flush and fence call site.
 pub fn all() -> Vec<Story> {
     vec![
         few_keys(),
@@ -46,7 +46,7 @@ fn overwritten() -> Story {
     for n in 0..6 {
         life.put("key:1", &[n; 100]);
         life.put("key:2", &[n; 101]);
-        // Freed places are used again while the commit that frees them is under way.
+        // Freed blocks are reused during the checkpoint that frees them.
         life.commit_while(|life| life.put("key:3", &[n; 100]));
     }
     life.end("overwritten in place")
@@ -122,7 +122,7 @@ fn growth() -> Story {
     life.end("growth")
 }
 
-/// The end of the file is free and given back, and the pool grows over it once more.
+/// The file's free tail is truncated, and the pool then regrows.
 fn shrunk() -> Story {
     let mut life = Life::create(8);
     let names: Vec<String> = (0..310).map(|n| format!("big:{n}")).collect();
@@ -146,7 +146,7 @@ fn shrunk() -> Story {
     life.end("shrunk and grown again")
 }
 
-/// The pool lets go of the end of its file, and takes it back before any superblock says so.
+/// The pool drops its tail extents and restores them before any checkpoint.
 fn regrown() -> Story {
     let mut life = Life::create(8);
     let names: Vec<String> = (0..310).map(|n| format!("big:{n}")).collect();
@@ -217,7 +217,7 @@ fn closed() -> Story {
     life.end("closed in order")
 }
 
-/// Dies in the commit that covers the pool's first extent.
+/// Dies in the checkpoint that covers the pool's first extent.
 fn died_growing() -> Pages {
     let mut life = Life::create(1);
     for n in 0..30u8 {
@@ -242,7 +242,7 @@ fn killed() -> Story {
     life.end("killed before a superblock was durable")
 }
 
-/// A commit that was cut short has left records of its epoch, and the pool has moved on since.
+/// An interrupted checkpoint left slab records, and the pool has advanced since.
 fn void_behind() -> Life {
     let mut life = Life::create(1);
     for n in 0..10 {
@@ -259,7 +259,7 @@ fn void_behind() -> Life {
     life
 }
 
-/// The records are wiped in the background, and the list of void epochs is emptied.
+/// A background sweep zeroes the records and clears the aborted ranges.
 fn swept() -> Story {
     let mut life = void_behind();
     life.sweep();
@@ -270,14 +270,14 @@ fn swept() -> Story {
     life.end("void epochs swept")
 }
 
-/// The stop wipes them.
+/// A clean close sweeps the records.
 fn swept_at_close() -> Story {
     let mut life = void_behind();
     life.close();
     life.end("void epochs swept at the end")
 }
 
-/// So many opens without an orderly stop that the next one wipes them first.
+/// After enough unclean stops, the next open sweeps first.
 fn swept_at_open() -> Story {
     let mut image = void_behind().die_at_once();
     for _ in 0..31 {
@@ -289,7 +289,7 @@ fn swept_at_open() -> Story {
     life.end("too many void epochs")
 }
 
-/// The extents that were not in the superblock yet hold records all the same.
+/// Extents not yet in the superblock still hold stale records.
 fn grown_again() -> Story {
     let mut life = Life::reopen(&died_growing(), 1);
     life.put("small", b"1");

@@ -4,7 +4,8 @@ use cairn_store::{Facts, Role};
 
 use super::*;
 
-/// Two families in the form of Redis's databases and two in the other. The first of a family comes before its relatives.
+/// Three families with slot tables and two flat ones. Each family's first database precedes its
+/// relatives.
 pub const DATABASES: [Db; 12] = [
     Db(0),
     Db(0).relative(16),
@@ -34,7 +35,7 @@ fn relative_of(db: Db, rng: &mut Rng) -> Db {
     family[rng.below(family.len() as u64) as usize]
 }
 
-/// One random change of a database as a whole, or a look at two.
+/// Applies one random whole-database change, or diffs two databases.
 pub fn step(store: &mut Store, model: &mut Content, rng: &mut Rng) {
     let one = any(rng);
     let other = relative_of(one, rng);
@@ -67,7 +68,7 @@ pub fn step(store: &mut Store, model: &mut Content, rng: &mut Rng) {
     }
 }
 
-/// The differences of two databases, taken in pages of so many steps, are those of the model.
+/// Asserts that the diff of two databases, in pages of `steps` steps, matches the model.
 fn compare(store: &Store, model: &Content, [new, old]: [Db; 2], steps: u64) {
     let (view, mut cursor, mut found) = (store.view(), 0, BTreeMap::new());
     loop {
@@ -122,7 +123,7 @@ fn forks_take_what_differs_and_give_it_back() {
     };
     assert_eq!(view.differences(branch, (view, db), 0, 30_000, count).unwrap(), 0);
     assert_eq!(shown, 500);
-    // The origin goes, and with it what only the origin saw.
+    // Dropping the origin frees the blocks that only it referenced.
     store.drop_db(db).unwrap();
     store.fork_db(Db(42).relative(2), db).unwrap();
     assert!(settled_bytes(&mut store, &mut committer).abs_diff(alone) < 2000);

@@ -5,7 +5,7 @@ use cairn_store::STREAM_WORDS;
 
 const STREAM: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
 
-/// What a stream holds. Entries begin with a number, in order.
+/// A stream in the model. Entries start with an ascending number.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Kept {
     words: [u64; STREAM_WORDS],
@@ -30,7 +30,7 @@ pub fn kept(tree: &Tree<'_>) -> Kept {
     Kept { words, entries: elements(tree), named: named.into_iter().collect() }
 }
 
-/// An entry behind all others.
+/// Appends an entry.
 fn push(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
     let last =
         model.entries.last().map_or(0, |last| u32::from_be_bytes(*last.first_chunk().unwrap()));
@@ -40,7 +40,7 @@ fn push(edit: &mut cairn_store::Edit<'_>, model: &mut Kept, rng: &mut Rng) {
     model.entries.push(entry);
 }
 
-/// Names beside entries are short.
+/// A name short enough for the second list.
 fn name(rng: &mut Rng) -> Vec<u8> {
     let mut name = member(rng);
     name.truncate(2000);

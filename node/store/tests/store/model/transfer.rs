@@ -1,10 +1,11 @@
-//! Pools sent while they go on: what arrives is what the last commit before had made durable.
+//! Snapshot transfers under concurrent writes: the receiver gets the last checkpoint before the
+//! export.
 
 use super::*;
 use cairn_protocol::ids::{LogIndex, Term};
 use cairn_store::{Export, Head, Import, TransferError};
 
-/// What the receiver's pools are opened with.
+/// Options for the receiver's pools.
 const THERE: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY, new_hash_key: [1, 2], new_uuid: [9; 16] };
 
@@ -12,7 +13,7 @@ fn heap() -> Arc<Mem> {
     Arc::new(Mem::new(Box::new(HeapMedia::new(2 * CAPACITY))))
 }
 
-/// What a pool is committed with, apart from its data.
+/// A checkpoint's metadata.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct State {
     applied: (Term, LogIndex),
@@ -36,7 +37,7 @@ fn state(store: &Store) -> State {
     }
 }
 
-/// The sender: a pool that changes at random, and what it held when it was last committed.
+/// A randomly changing pool, and its content at the last checkpoint.
 struct Sender {
     media: Arc<CrashMedia>,
     store: Store,
@@ -77,13 +78,13 @@ impl Sender {
         if let Some(sealed) = self.store.seal() {
             self.state = state(&self.store);
             self.committed = self.model.clone();
-            // The writer goes on while the commit is under way.
+            // The writer continues during the checkpoint.
             step(&mut self.store, &mut self.model.live, rng, self.universe);
             release(&mut self.store, self.committer.commit(sealed).unwrap());
         }
     }
 
-    /// Starts anew from what a crash leaves: its slabs are not looked at yet then.
+    /// Reopens from a crash image, so that no slabs are loaded.
     fn crash(&mut self, rng: &mut Rng) {
         let image = self.media.crash();
         let crashed = CrashMedia::from_image(&image, CAPACITY, Granularity::Page, rng.next());
@@ -117,7 +118,7 @@ fn gather(export: &Export, sender: &mut Sender, number: u64, rng: &mut Rng) -> V
     export.seal(chunk).unwrap()
 }
 
-/// What the way to the receiver, or somebody on it, may do to a chunk: none of it changes anything.
+/// Sends corrupt, truncated and out-of-order chunks, none of which may have any effect.
 fn annoy(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
     let wanted = import.wanted();
     let mut flipped = bytes.to_vec();
@@ -139,7 +140,7 @@ fn annoy(import: &mut Import, bytes: &[u8], rng: &mut Rng) {
     assert_eq!(import.wanted(), wanted);
 }
 
-/// Opens what has arrived and compares it with what was sent.
+/// Opens the received pool and compares it with the sender's.
 fn assert_arrived(mem: Arc<Mem>, expected: &History, sent: &State) -> (Store, Committer) {
     assert_sound(&mem);
     let (store, committer, opened) = Store::open(mem, &THERE).unwrap();
@@ -166,7 +167,7 @@ fn a_pool_arrives_as_its_last_commit_left_it() {
             sender.commit(&mut rng);
         }
         for _ in 0..rng.below(60) {
-            // What is not committed is not sent.
+            // Uncheckpointed writes are not sent.
             step(&mut sender.store, &mut sender.model.live, &mut rng, sender.universe);
         }
         let (expected, sent) = (sender.committed.clone(), sender.state.clone());
@@ -205,7 +206,7 @@ fn a_pool_arrives_as_its_last_commit_left_it() {
     }
 }
 
-/// Uses a pool that has arrived: it is one as any other.
+/// Runs random operations on a received pool.
 fn go_on(
     mem: Arc<Mem>,
     mut store: Store,
@@ -226,8 +227,8 @@ fn go_on(
     assert_sound(&mem);
 }
 
-/// What a crash while a pool arrives leaves: none, of which it may be known how much has come, or a
-/// whole one.
+/// Asserts that a crash during an import leaves a complete pool or none, possibly resumable.
+/// Returns whether it is complete.
 fn assert_none_or_whole(image: &[u8], chunks: &[Vec<u8>], head: &Head, expected: &History) -> bool {
     let reopened = || Arc::new(Mem::new(Box::new(HeapMedia::with_bytes(image, 2 * CAPACITY))));
     let is_whole = Store::open(reopened(), &THERE).is_ok();

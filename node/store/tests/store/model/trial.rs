@@ -1,9 +1,9 @@
-//! Writes that are taken back, among the operations of a history.
+//! Speculative execution within random histories.
 
 use super::*;
 
-/// Tries random writes out and takes them back: nothing shows of them, then or later. Returns what
-/// somebody held meanwhile, if anybody did, with what must be in it.
+/// Runs random speculative writes and undoes them, asserting that no trace remains. Returns any pin
+/// taken meanwhile, with its expected content.
 pub fn try_out(
     store: &mut Store,
     model: &Content,
@@ -12,7 +12,7 @@ pub fn try_out(
 ) -> Option<(Pin, Content)> {
     let may_pause = rng.below(3) == 0;
     store.begin_trial(may_pause);
-    // A branch begins a generation, and the end of the one before may settle what it left.
+    // A branch starts a generation, and ending the previous one may update the catalog.
     let before = store.usage();
     let epoch = store.epoch().0 - u64::from(!store.may_keep_trial());
     let mut tried = model.clone();
@@ -34,7 +34,7 @@ pub fn try_out(
     let after = store.usage();
     assert_eq!(store.epoch().0, epoch);
     assert_eq!((after.live_bytes, after.kept_bytes), (before.live_bytes, before.kept_bytes));
-    // Places of what died long ago may have been made free.
+    // Older dead blocks may have been freed.
     assert!(after.dead_bytes <= before.dead_bytes, "{before:?} {after:?}");
     if rng.below(8) == 0 {
         assert!(content(store.view()) == *model);
@@ -70,7 +70,7 @@ fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {
         store.begin_trial(false);
         assert_eq!(store.may_keep_trial(), is_in_place);
         put(&mut store, b"new", b"2");
-        // Sizes of block that the pool has none of yet: their slabs go back, too.
+        // Use new size classes, whose slabs must be released too.
         for len in [10, 300, 3000] {
             assert!(put(&mut store, b"old", &vec![round; len]) > 0, "it is copied");
             put(&mut store, format!("{len}").as_bytes(), &vec![7; 3 * len]);
@@ -84,10 +84,10 @@ fn leaves_no_trace(capacity_bytes: u64, is_in_place: bool) {
         assert_eq!(new.value().as_inline(), Some(&b"1"[..]));
         assert_eq!(put(&mut store, b"old", b"4"), events, "it is changed in place again");
     }
-    // Nothing is on trial: that is no mistake.
+    // Undo without a speculation is a no-op.
     store.undo_trial().unwrap();
     commit(&mut store, &mut committer);
-    // What commits go by has the slabs' true classes.
+    // The checkpointer must see the slabs' correct classes.
     for len in [10, 300, 3000] {
         put(&mut store, format!("{len}").as_bytes(), &vec![7; len]);
     }
