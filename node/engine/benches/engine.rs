@@ -1,7 +1,7 @@
-//! What GET and SET cost in the engine alone, at a million keys of 20 bytes with values of 100, and
-//! what hashes and sets of 20 and of 100,000 members, sorted sets of 100 and of 100,000 and a list of
-//! a million elements cost: from the encoded operation, or the decoded request, to the encoded
-//! reply. Commits happen between the measured stretches, as the committer's do beside them.
+//! Engine-only benchmarks, from encoded operation (or decoded request) to encoded reply: GET and
+//! SET on a million 20-byte keys with 100-byte values, hashes and sets of 20 and 100,000 members,
+//! sorted sets of 100 and 100,000, and a list of a million elements. Checkpoints are not timed,
+//! since the server runs them in the background.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 
 const KEYS: u64 = 1_000_000;
 const CAPACITY_BYTES: u64 = 1 << 30;
-/// Operations between two commits.
+/// Operations between checkpoints.
 const EPOCH_OPS: u64 = 50_000;
 /// Commands whose keys are fetched together, as a pipeline's are.
 const BATCH: usize = 16;
@@ -30,7 +30,7 @@ const PUSH: &[&[u8]] = &[b"RPUSH", LIST, b"ten bytes!"];
 struct Bench {
     engine: Engine,
     committer: Committer,
-    /// A few million draws, so that no two stretches go through the keys alike.
+    /// PRNG state, kept across runs so that each visits the keys in a different order.
     state: u64,
     reply: Vec<u8>,
 }
@@ -150,7 +150,7 @@ impl Bench {
         spent
     }
 
-    /// Applies operations that `op` makes, which is not measured.
+    /// Times applying the operations from `op`, excluding their construction.
     fn time_ops(&mut self, iterations: u64, op: impl Fn(&mut Bench) -> Vec<u8>) -> Duration {
         let (mut spent, mut done) = (Duration::ZERO, 0);
         while done < iterations {
@@ -167,7 +167,7 @@ impl Bench {
         spent
     }
 
-    /// Runs `command` again and again; `undo`, with how often that was, is not measured.
+    /// Times repeated runs of `command`. `undo` receives the run count and is not timed.
     fn time_writes(
         &mut self,
         iterations: u64,
@@ -216,7 +216,7 @@ impl Bench {
         start.elapsed()
     }
 
-    /// Takes away what an insert bench put in.
+    /// Deletes the keys that an insert benchmark added.
     fn shrink_to_keys(&mut self, inserted: u64) {
         for n in KEYS..KEYS + inserted {
             let (name, mut op) = (name(n), Vec::new());
@@ -246,7 +246,7 @@ fn engine(c: &mut Criterion) {
     });
     group.bench_function("SET insert", |b| {
         b.iter_custom(|n| {
-            // More keys than that do not fit beside the million.
+            // The pool has no space for more keys.
             let n_keys = n.min(KEYS);
             let spent = bench.time_sets(n_keys, |_, i| KEYS + i);
             bench.shrink_to_keys(n_keys);
@@ -332,7 +332,7 @@ fn sorted_sets(c: &mut Criterion) {
     }
 }
 
-/// `HSET h member value`, `SADD s member` and their like.
+/// Encodes a member command such as `HSET h member value` or `SADD s member`.
 fn on_member(command: CommandId, words: [&[u8]; 2], member: u64, value: &[&[u8]]) -> Vec<u8> {
     let (name, mut op) = (name(member), Vec::new());
     let argv = [&words[..], &[&name[12..]], value].concat();
@@ -416,7 +416,8 @@ fn lists(c: &mut Criterion) {
     group.finish();
 }
 
-/// Documents of 1 KB beside a hash with the same text in one field, and a flag in a document of 200 KB.
+/// Compares 1 KB documents with a hash field holding the same text, and accesses a flag in a 200 KB
+/// document.
 fn documents(c: &mut Criterion) {
     let members = (0..16).map(|n| format!(r#""member_{n}":"{}""#, "text ".repeat(10)));
     let short = format!(r#"{{{},"step":7,"done":false}}"#, members.collect::<Vec<_>>().join(","));
@@ -436,7 +437,7 @@ fn documents(c: &mut Criterion) {
     for (name, command, words) in writes {
         let mut op = Vec::new();
         encode_op(&mut op, command, 0, Argv::from(&words.map(str::as_bytes)));
-        // The key is there for those behind it, even if this one is left out.
+        // Later benchmarks need the key even if this one is filtered out.
         bench.apply(&op);
         group.bench_function(name, |b| b.iter(|| bench.apply(&op)));
         bench.commit();

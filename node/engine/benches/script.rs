@@ -1,5 +1,5 @@
-//! What a script costs by itself, with a host that answers at once: the one that releases a lock, an
-//! empty one, and ones that compute, read JSON and search strings.
+//! Script overhead against a stub host: a lock release, an empty script, arithmetic, JSON and
+//! pattern matching.
 
 use cairn_engine::script::{Host, Machine, Script};
 use cairn_protocol::resp::{Argv, Proto};

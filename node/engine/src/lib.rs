@@ -1,13 +1,13 @@
-//! What it means: Redis data types and commands as a deterministic state machine over the store.
+//! Redis data types and commands as a deterministic state machine over the store.
 //!
-//! [`Engine::apply`] executes one replicated operation, [`Engine::read`] one command that only
-//! reads; both write the reply Redis 7.2 would give. Results depend on the content of the store,
-//! on the time and the seed that came with the operation, and on nothing else: no clock, no
-//! randomness, no machine float, no order that two replicas could see differently. What is not
-//! replicated, the record of use ([`Recency`]), only reads look at.
+//! [`Engine::apply`] executes a replicated operation and [`Engine::read`] a read-only command; both
+//! write the reply Redis 7.2 would give. Results depend only on the store's content and the
+//! operation's timestamp and seed: never on a clock, randomness, platform-specific floats or an
+//! order that could differ between replicas. Access metadata ([`Recency`]) is not replicated, so
+//! only reads consult it.
 //!
-//! Each folder is a floor, and imports only those below it: `node/docs/ARCHITECTURE.md` has their order. The engine
-//! never knows sockets, threads, the log, or who asks.
+//! Each folder is a layer and imports only lower ones; `node/docs/ARCHITECTURE.md` lists the order.
+//! The engine knows nothing of sockets, threads, the log or clients.
 #![forbid(unsafe_code)]
 
 mod base;

@@ -1,4 +1,5 @@
-//! Replies that other servers gave, for tests. They lie beside the repository, in `shared`.
+//! Replies recorded from other servers, for tests. They are stored in `shared`, next to the
+//! repository.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +17,7 @@ pub(crate) fn recorded(folder: &str) -> Vec<Value> {
     lines.map(|line| serde_json::from_slice(line).expect("JSON")).collect()
 }
 
-/// A text of the recording. Bytes that are none stand there in base 64.
+/// Decodes a recorded string. Non-UTF-8 data is stored as base64.
 pub(crate) fn bytes(text: &Value) -> Vec<u8> {
     let Some(coded) = text.get("b64").and_then(Value::as_str) else {
         return text.as_str().unwrap_or_default().as_bytes().to_vec();
@@ -29,7 +30,7 @@ pub(crate) fn bytes(text: &Value) -> Vec<u8> {
     whole.map(|bits| bits.iter().fold(0, |byte, &bit| byte << 1 | u8::from(bit))).collect()
 }
 
-/// A reply as the recording has it.
+/// Parses a RESP reply into the recording's JSON form.
 pub(crate) fn read(rest: &mut &[u8]) -> Value {
     let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line");
     let (kind, line) = (rest[0], String::from_utf8_lossy(&rest[1..end]).into_owned());

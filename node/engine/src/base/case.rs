@@ -1,9 +1,9 @@
-//! Lower case, the same on every build.
+//! Lowercasing that is identical across builds.
 
 use super::case_table::RUNS;
 use super::characters::{Character, characters};
 
-/// `text` in lower case. Bytes that are no UTF-8 stay as they are.
+/// Lowercases `text`, preserving invalid UTF-8 bytes.
 pub(crate) fn lower_case(text: &[u8]) -> Vec<u8> {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
@@ -21,7 +21,7 @@ fn push_lower(text: &mut Vec<u8>, character: Character) {
         Character::Letter(letter) => letter,
         Character::Byte(byte) => return text.push(byte),
     };
-    // The only letter whose lower case has two: a dotted I keeps its dot.
+    // The only letter that lowercases to two code points: a dotted I keeps its dot.
     if letter == '\u{130}' {
         return text.extend_from_slice("i\u{307}".as_bytes());
     }

@@ -1,15 +1,15 @@
-//! The lower case of Unicode 17.0, beyond ASCII.
+//! Non-ASCII lowercase mappings of Unicode 17.0.
 //!
-//! The table is part of what replicas agree on: words are kept in lower case, and two builds that
-//! disagreed on one letter would keep two different indexes. The standard library's table changes
-//! with its releases, so this one is written down. A new one needs a new version of definitions.
+//! Terms are indexed in lower case, so replicas that disagreed on one letter would build different
+//! indexes. The standard library's table changes between releases, so this one is frozen. Updating
+//! it requires a new index definition version.
 
 /// The version of Unicode that the table was made from.
 #[cfg(test)]
 pub(super) const UNICODE: (u8, u8, u8) = (17, 0, 0);
 
-/// Letters that have a lower case of one letter: the first and the last code point of a run, the
-/// step from one to the next, and what must be added for the lower case. In order.
+/// Sorted runs of one-to-one lowercase mappings: first code point, last code point, stride, and
+/// offset to the lower case.
 #[rustfmt::skip]
 pub(super) const RUNS: [(u32, u32, u32, i32); 184] = [
     (0xc0, 0xd6, 1, 32), (0xd8, 0xde, 1, 32), (0x100, 0x12e, 2, 1), (0x132, 0x136, 2, 1),

@@ -1,15 +1,15 @@
 //! Text that need not be UTF-8, one character at a time.
 
-/// A character, or a byte that is part of none.
+/// A character or an invalid UTF-8 byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Character {
-    /// A character of UTF-8.
+    /// A valid UTF-8 character.
     Letter(char),
-    /// A byte that is no UTF-8 where it stands.
+    /// A byte outside any valid UTF-8 sequence.
     Byte(u8),
 }
 
-/// The characters of `text`. Each byte that is part of none counts as one by itself.
+/// Iterates over the characters of `text`, yielding each invalid byte separately.
 pub(crate) fn characters(text: &[u8]) -> impl Iterator<Item = Character> {
     text.utf8_chunks().flat_map(|chunk| {
         let letters = chunk.valid().chars().map(Character::Letter);

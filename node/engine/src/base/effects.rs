@@ -1,24 +1,24 @@
-//! What an operation did, for statistics and for whoever waits on keys.
+//! An operation's effects, for statistics and blocked clients.
 
 /// Counts of one operation; add them up over a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effects {
     /// Keys created, changed, moved or deleted by the command itself (Redis's `dirty`).
     pub changed: u32,
-    /// Keys deleted because their deadline had passed.
+    /// Expired keys deleted.
     pub expired: u32,
-    /// Fields of hashes removed because their deadline had passed.
+    /// Expired hash fields deleted.
     pub expired_fields: u32,
-    /// Keys deleted to make room.
+    /// Keys evicted.
     pub evicted: u32,
     /// Keys that a lookup found (`keyspace_hits`).
     pub hits: u32,
     /// Keys that a lookup missed (`keyspace_misses`).
     pub misses: u32,
-    /// Commands that were not executed, for another shard has their keys.
+    /// Commands not executed because another shard owns their keys.
     pub elsewhere: u32,
-    /// A read that was not answered, because it takes too long for whoever waits for the shard's
-    /// lock: ask [`read_view`](crate::read_view) on a pinned root.
+    /// The read is too slow to run under the shard's lock and was not answered. Retry it with
+    /// [`read_view`](crate::read_view) on a pinned root.
     pub deferred: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Deadlines: when a key stops existing, and how clients name that moment.
+//! Expiry times: parsing and checking.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -6,7 +6,7 @@ use cairn_store::{Record, View};
 
 use crate::base::failure::Outcome;
 
-/// How a client writes a time.
+/// The format of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Time {
     pub(crate) unit: Unit,
@@ -19,7 +19,7 @@ pub(crate) enum Unit {
     Milliseconds,
 }
 
-/// What a client's time counts from.
+/// The origin of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum From {
     Now,
@@ -36,9 +36,8 @@ impl Time {
     /// `PXAT`, `PEXPIREAT`
     pub(crate) const UNIX_MILLISECONDS: Time = Time { unit: Unit::Milliseconds, from: From::Epoch };
 
-    /// The deadline that `SET` and its kin mean by `text`: positive, or an error.
-    ///
-    /// `command` is named in the error. Unix milliseconds.
+    /// Parses a `SET`-style expiry, which must be positive, into Unix milliseconds. Errors name
+    /// `command`.
     pub(crate) fn positive_deadline(
         self,
         text: &[u8],
@@ -53,9 +52,8 @@ impl Time {
         Ok(deadline.ok_or(WireError::InvalidExpire(command))?.unsigned_abs())
     }
 
-    /// The deadline that `EXPIRE` and its kin mean by `text`: what is not in the future is past.
-    ///
-    /// `command` is named in the error. Unix milliseconds, negative when before the epoch.
+    /// Parses an `EXPIRE`-style expiry, which may be in the past, into Unix milliseconds (negative
+    /// before the epoch). Errors name `command`.
     pub(crate) fn any_deadline(
         self,
         text: &[u8],
@@ -78,15 +76,15 @@ impl Time {
     }
 }
 
-/// Whether a deadline has passed. At its very millisecond a key is gone, so that reclaiming up to
-/// `now_ms` and hiding at `now_ms` mean the same keys.
+/// Whether an expiry time has passed. The bound is inclusive, so that reclaiming up to `now_ms` and
+/// hiding at `now_ms` cover the same keys.
 #[inline]
 pub fn has_passed(deadline_ms: Option<u64>, now_ms: u64) -> bool {
     deadline_ms.is_some_and(|deadline| deadline <= now_ms)
 }
 
-/// Whether what is stored at a key is a key at `now_ms`: neither its own time has passed nor, in a hash,
-/// that of each field.
+/// Whether a record is live at `now_ms`: it has not expired, nor is it a hash whose fields have all
+/// expired.
 #[inline]
 pub(crate) fn exists_at(
     view: &View<'_>,

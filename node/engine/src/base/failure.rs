@@ -1,4 +1,4 @@
-//! Why a handler stopped, and which of those reasons are replies.
+//! Command handler errors and panic isolation.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,10 +12,10 @@ use cairn_store::StoreError;
 pub const PANICKED: &str = "ERR the command failed inside the server, and nothing of it was done: this is a bug, and the \
                             server's log says where";
 
-/// Runs code that a client's command steers: a bug there must cost no more than that command.
+/// Runs client-driven code and catches panics, so that a bug fails only that command.
 ///
 /// # Errors
-/// [`StoreError::Panicked`]. The caller must not go on with what `run` has changed.
+/// [`StoreError::Panicked`]. The caller must discard the changes that `run` made.
 #[inline]
 pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
@@ -25,7 +25,8 @@ pub fn unless_panic<T>(run: impl FnOnce() -> T) -> Result<T, StoreError> {
     })
 }
 
-/// Looks at an operation before it is executed. After a panic nothing is known of it, and executing it will show.
+/// Inspects an operation before execution. Returns the default on a panic; execution will surface
+/// the problem.
 #[inline]
 #[cfg_attr(not(debug_assertions), expect(unused_variables))]
 pub(crate) fn foresee<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T {
@@ -37,18 +38,17 @@ pub(crate) fn foresee<T: Default>(op: &OpRef<'_>, look: impl FnOnce() -> T) -> T
     looked.unwrap_or_default()
 }
 
-/// How a handler ends.
+/// The result of a handler.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 /// Why a handler gave no ordinary reply.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The command was wrong: the client is told, nothing was changed.
+    /// The command was invalid: the client gets this error and nothing changed.
     Reply(WireError),
-    /// The store could not do it.
+    /// The store failed.
     Store(StoreError),
-    /// A read would take too long where it is: nothing was answered, it is to be asked again of a
-    /// pinned root.
+    /// The read is too slow to run inline. No reply was written; retry it on a pinned root.
     Deferred,
 }
 
@@ -74,24 +74,24 @@ impl Failure {
         Failure::Reply(WireError::Static(text))
     }
 
-    /// The same with a text that was made for the case.
+    /// An error reply with a formatted text, code first.
     pub(crate) fn text(text: String) -> Failure {
         Failure::Reply(WireError::Custom(text))
     }
 }
 
-/// An operation was broken off, perhaps in its middle: the pool is damaged or has no room, its medium refused, or a
-/// handler panicked. A replica that went on by itself would diverge from the others.
+/// An operation failed, possibly partway: the pool is corrupt or full, storage failed, or a handler
+/// panicked. A replica that continued unilaterally would diverge.
 #[derive(Debug)]
 pub struct Fatal {
     /// Name of the command that could not be executed.
     pub command: &'static str,
-    /// What the store said: where the damage lies, and what to do.
+    /// The store's error, with the location of any corruption and the remedy.
     pub source: StoreError,
 }
 
 impl From<CutOff> for Fatal {
-    /// The caller that has set the bound words the client's reply.
+    /// The caller that set the limit supplies the client's reply.
     fn from(_: CutOff) -> Fatal {
         Fatal {
             command: "script",

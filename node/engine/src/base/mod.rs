@@ -1,4 +1,4 @@
-//! The basics of every floor: failures, versions, and the time and seed of an operation.
+//! Basics shared by all layers: errors, versions, and an operation's timestamp and seed.
 
 pub(crate) mod case;
 mod case_table;

@@ -1,4 +1,4 @@
-//! Choices drawn from an operation's seed: the same ones on every replica.
+//! Deterministic pseudo-random numbers from an operation's seed.
 
 /// Spreads neighbouring seeds over all 64 bits (the finalizer of SplitMix64).
 #[inline]
@@ -9,25 +9,24 @@ pub(crate) fn mix(seed: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The numbers that a seed stands for, one after the other.
+/// A seeded pseudo-random number generator.
 #[derive(Debug, Clone)]
 pub(crate) struct Draws(u64);
 
 impl Draws {
-    /// The sequence of `seed`, far from that of its neighbours.
+    /// Mixes `seed`, so that adjacent seeds give unrelated sequences.
     pub(crate) fn new(seed: u64) -> Draws {
         Draws(mix(seed))
     }
 
-    /// 64 bits.
+    /// Returns the next 64 bits.
     #[inline]
     pub(crate) fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(1);
         mix(self.0)
     }
 
-    /// A number under `end`, which is not 0. The bias of the product, `end` in 2^64, is beyond
-    /// notice.
+    /// Returns a number in `0..end`; `end` must be nonzero. The bias, `end` in 2^64, is negligible.
     #[inline]
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         cairn_protocol::fuel::burn(1);
@@ -35,14 +34,13 @@ impl Draws {
     }
 }
 
-/// All that an operation may know beside the data.
+/// An operation's only inputs besides the data: its timestamp and seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct At {
-    /// Milliseconds since the Unix epoch, stamped by the proposer. An earlier one than the shard's
-    /// clock counts as that: only an operation of its own ([`encode_clock`](crate::encode_clock)) sets
-    /// it back.
+    /// Unix milliseconds, stamped by the proposer. Clamped to at least the shard's clock, which
+    /// only [`encode_clock`](crate::encode_clock) can set back.
     pub now_ms: u64,
-    /// Where the operation's choices come from.
+    /// Seed for the operation's random choices.
     pub seed: u64,
 }
 

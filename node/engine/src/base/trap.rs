@@ -1,4 +1,4 @@
-//! Panics on purpose, for the tests of what a bug in a handler costs. Only builds with debug assertions have them.
+//! Panic injection, to test how handler bugs are contained. Requires debug assertions.
 
 use std::sync::OnceLock;
 
@@ -6,9 +6,9 @@ use cairn_protocol::resp::Argv;
 
 static WORD: OnceLock<Vec<u8>> = OnceLock::new();
 
-/// Has each command of this process panic that has an argument which begins with `word`, after its handler has
-/// run. If the argument ends in `late`, the command passes a trial. If it ends in `early`, the forecasts of the
-/// command panic too. The first word counts.
+/// Makes every command with an argument starting with `word` panic after its handler runs. If the
+/// argument ends in `late`, speculative execution succeeds; if in `early`, the command's forecasts
+/// panic too. Only the first call in a process takes effect.
 pub fn panic_at(word: &[u8]) {
     WORD.get_or_init(|| word.to_vec());
 }

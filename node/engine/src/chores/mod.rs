@@ -1,4 +1,4 @@
-//! The work that a leader finds for itself. Its choices reach the replicas as operations.
+//! Background maintenance, planned by the leader and replicated as operations.
 
 mod receipts;
 pub(crate) mod reclaim;

@@ -1,4 +1,4 @@
-//! Finds the receipts that nobody may ask for any more.
+//! Finds expired dedup records.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::once::{SenderKind, WINDOW_US};
@@ -9,17 +9,17 @@ use cairn_store::{Db, StoreError, cursor_at};
 use crate::entry::engine::Engine;
 use crate::keyspace::receipts::{Closed, Horizon, budget_bytes, sender_in, time_of};
 
-/// A request may come at the end of its window, and its node may go on repeating it after that.
+/// A request may arrive at the end of its window, and its node may keep retrying it afterwards.
 const KEPT_US: u64 = 2 * WINDOW_US;
-/// Receipts that are looked at under one hold of the lock.
+/// Dedup records scanned per lock acquisition.
 const AT_ONCE: usize = 1024;
 
 impl Engine {
-    /// The operation that forgets some old receipts, or that closes or opens the shard to clients' new ones. The sweep
-    /// goes on at `cursor`, which is None when it is through.
+    /// Returns an operation that deletes some expired dedup records, or closes or reopens the shard
+    /// to new client records. Resumes at `cursor`, which becomes None when the sweep is complete.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// The store is corrupt.
     pub fn sweep_receipts(
         &self,
         kind: SenderKind,
@@ -43,7 +43,7 @@ impl Engine {
         }
         let budget_bytes = budget_bytes(&self.store);
         let closed = match kind {
-            // Nodes have no more senders than batches under way.
+            // A node's senders are bounded by its in-flight batches.
             SenderKind::Node => Closed::Not,
             _ if bytes > 2 * budget_bytes || bytes > 0 && self.store.refuses_to_grow() => {
                 Closed::ToAll

@@ -1,51 +1,52 @@
-//! Which keys to reclaim whose time has passed, and fields of hashes: the choice, made by whoever proposes.
+//! Active expiry: the proposer selects expired keys and hash fields to delete.
 //!
-//! What cannot be read is passed over, for an operation that names it could not be applied. Bytes
-//! differ between replicas in nothing but damage, so the names are logged, and every replica deletes
-//! just those.
+//! Unreadable keys are skipped, because an operation naming them could not be applied. Corruption
+//! differs between replicas, so the names are logged and every replica deletes exactly those.
 
 use cairn_store::{Db, Demand, Record, Spare, StoreError};
 
 use crate::commands::internal::{encode_expire, encode_expire_fields, runs_of_names};
 use crate::entry::engine::Engine;
 
-/// Where the search goes on in each database.
+/// The expiry scan's position in each database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PassedOver {
     cursors: [u64; DATABASES],
-    /// How many listed deadlines, from the first on, belong to keys that cannot be read.
+    /// Number of leading expiry tree entries whose keys are unreadable.
     of: [u64; DATABASES],
-    /// The same of hashes whose expired fields cannot be read.
+    /// Likewise for hashes whose expired fields are unreadable.
     of_fields: [u64; DATABASES],
-    /// The database that is looked at first.
+    /// The database to scan first.
     turn: usize,
 }
 
-/// A name counts as another key for each so many bytes: all of them are held in memory.
+/// Each multiple of this in a name's length counts as an extra key, since all names are held in
+/// memory.
 const LONG_BYTES: usize = 4 << 10;
-/// Keys are unlisted while the pool has so much room.
+/// Free space required to move keys out of the expiry tree.
 const UNLISTING_BYTES: u64 = 1 << 20;
-/// That of staged arguments among them.
+/// Includes the staging database.
 const DATABASES: usize = Db::CLASSIC as usize + 1;
 
-/// Keys and fields whose time has passed.
+/// Expired keys and hash fields.
 #[derive(Debug, Default)]
 pub struct Expired {
     names: Vec<(Db, Vec<u8>)>,
-    /// Hashes, and of each how many fields.
+    /// Hashes, each with its number of expired fields.
     fields: Vec<(Db, Vec<u8>, u64)>,
-    /// How many were passed over.
+    /// Number of unreadable keys skipped.
     pub unreadable: u64,
-    /// Why the first of those was.
+    /// The first error among the skipped keys.
     pub damage: Option<StoreError>,
-    /// Some are named only to be [unlisted](cairn_store::Store::unlist).
+    /// Some keys are included only to be [removed from the expiry
+    /// tree](cairn_store::Store::unlist).
     pub unlists: bool,
     /// There may be more.
     pub has_more: bool,
 }
 
 impl Expired {
-    /// Whether there are none that can be read.
+    /// Whether no readable key or field was found.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty() && self.fields.is_empty()
     }
@@ -64,7 +65,7 @@ impl Expired {
         }
     }
 
-    /// Names a key, which takes from what is `left`; false if it cannot be read.
+    /// Adds a key and charges it to the budget `left`. Returns false if it is unreadable.
     fn name(&mut self, db: Db, found: Result<Record<'_>, StoreError>, left: &mut usize) -> bool {
         let name = found.and_then(|record| record.key());
         *left = left.saturating_sub(1 + name.as_ref().map_or(0, |name| name.len() / LONG_BYTES));
@@ -79,8 +80,8 @@ impl Expired {
 }
 
 impl Engine {
-    /// Keys and fields whose deadline is at or before `now_ms`, database by database, each one first in its
-    /// turn, behind those `passed_over`; `most` of them are looked at.
+    /// Returns keys and fields expired at `now_ms`, examining up to `most`. Resumes from
+    /// `passed_over` and rotates the starting database.
     pub fn expired(&self, now_ms: u64, passed_over: &mut PassedOver, most: usize) -> Expired {
         let mut expired = Expired::default();
         let mut left = most;
@@ -96,7 +97,8 @@ impl Engine {
         expired
     }
 
-    /// The same in databases that are [due](Engine::due_databases). Each gets its share of `most`.
+    /// Returns expired keys and fields in [due](Engine::due_databases) databases, dividing `most`
+    /// among them.
     pub fn expired_in(&self, databases: &[Db], now_ms: u64, most: usize) -> Expired {
         let mut expired = Expired::default();
         for &db in databases.iter().filter(|db| db.is_in_table()) {
@@ -108,7 +110,7 @@ impl Engine {
         expired
     }
 
-    /// Keys are found in the order of their hashes, so that they share the blocks which their removal copies.
+    /// Scans in hash order, so that the deletions copy the same blocks.
     fn expired_of(
         &self,
         db: Db,
@@ -137,7 +139,8 @@ impl Engine {
         }
     }
 
-    /// Keys of the expiry tree. A branch keeps them listed, since it shares that tree and its trie.
+    /// Scans the expiry tree. A branch leaves its keys there, since it shares that tree and its
+    /// trie.
     fn listed_of(
         &self,
         db: Db,

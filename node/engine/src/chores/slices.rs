@@ -1,4 +1,4 @@
-//! The keys that an index takes in next.
+//! Selects the next keys for index backfill.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{encode_op, operations};
@@ -11,37 +11,37 @@ use crate::index::elements::Index;
 use crate::index::vector::approximate::Approximate;
 use crate::keyspace::backlog::{BYTES_MAX, SEEN_MAX, has_room, is_for, waits};
 
-/// Keys that one slice takes in...
+/// Maximum keys per batch.
 const KEYS_MAX: usize = 128;
-/// ... and where each of them may split a partition of vectors.
+/// Maximum keys per batch if each may split a vector partition.
 const APPROXIMATE_KEYS_MAX: usize = 12;
-/// The spare room of a pool takes a document whose estimate is no higher.
+/// A document with an estimate up to this fits in the pool's reserve.
 const UNTRIED_BYTES_MAX: u64 = 2 << 20;
 
-/// Keys that an index is to take in next.
+/// A batch of keys to backfill into an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
     db: Db,
     index: Vec<u8>,
     identity: u64,
-    /// Where the leader's walk has ended, or 0 at the end, and the keys that it saw. Entries before the fourth engine go
-    /// by these.
+    /// The leader's scan cursor (0 when finished) and the number of keys it scanned. Used before
+    /// engine version 4.
     next: u64,
     seen: u64,
     keys: Vec<Vec<u8>>,
-    /// Its document may take more than the pool has. Only a trial can tell.
+    /// The document may not fit in the pool; only speculative execution can tell.
     pub needs_trial: bool,
 }
 
 impl Slice {
-    /// The same with so many of its keys at most.
+    /// Truncates the batch to `keys` keys.
     #[cfg(test)]
     pub(crate) fn first(mut self, keys: usize) -> Slice {
         self.keys.truncate(keys);
         self
     }
 
-    /// Appends the operation that has the keys taken in.
+    /// Appends the operation that indexes the keys.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let numbers = [self.identity, self.next, self.seen].map(u64::to_le_bytes);
         let head = [&b"_index"[..], &self.index, numbers.as_flattened()];
@@ -52,12 +52,13 @@ impl Slice {
 }
 
 impl Engine {
-    /// The next keys to index, if any index waits for keys and has room. Damage is reported by the commands that meet it.
+    /// Returns the next batch, if an index is backfilling and there is space. Corruption is left
+    /// for commands to report.
     pub fn next_to_index(&self) -> Option<Slice> {
         Db::classic().find_map(|db| self.next_to_index_in(db))
     }
 
-    /// The same in one database. Those from 16 on are due while their indexes wait.
+    /// Returns the next batch in `db`. Databases 16 and up stay due while an index is backfilling.
     pub fn next_to_index_in(&self, db: Db) -> Option<Slice> {
         if !self.waits_to_index(db) || !has_room(&self.store, db) {
             return None;
@@ -66,7 +67,7 @@ impl Engine {
         let mut slice = self.derived.indexes.with(&view, db, |set| {
             set.filling().find_map(|index| slice_of(&view, index).ok().flatten())
         })?;
-        // Each word copies a chunk of the index. A whole slice would take all free room of a full pool, and more.
+        // Each term copies an index chunk, so a whole batch could exhaust a nearly full pool.
         while self.store.has_fourth_engine() {
             let mut op = Vec::new();
             slice.encode(&mut op);
@@ -83,10 +84,10 @@ impl Engine {
         Some(slice)
     }
 
-    /// Whether an index of a database waits for keys.
+    /// Whether an index in `db` needs backfill.
     pub fn waits_to_index(&self, db: Db) -> bool {
         let view = self.store.view().knowing(db);
-        // No client searches a base.
+        // Clients never search a merge base.
         !matches!(view.role(db), Ok(Some(Role::Base))) && waits(&self.derived.indexes, &view, db)
     }
 }

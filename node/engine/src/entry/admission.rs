@@ -1,4 +1,5 @@
-//! Holds each write against the memory limits when it begins. [`crate::keyspace::admission`] has the rule.
+//! Checks each write against the memory limits before it runs. See [`crate::keyspace::admission`]
+//! for the rule.
 
 use cairn_protocol::WireError;
 use cairn_protocol::op::{OpRef, operations};
@@ -9,23 +10,25 @@ use crate::entry::transaction::is_admitted;
 use crate::keyspace::admission::{Adds, Gauge, Room, Verdict};
 
 impl Engine {
-    /// Says whether keys are evicted behind the operations that come next. It holds until their entry or trial ends.
+    /// Sets whether eviction follows the next operations, until their entry or speculative
+    /// execution ends.
     #[inline]
     pub fn set_evicts_behind(&mut self, evicts_behind: bool) {
         self.room.evicts_behind = evicts_behind;
     }
 
-    /// Says whether the trial that has begun gets the room of operations that are agreed on.
+    /// Sets whether the current speculative execution may use the space reserved for committed
+    /// operations.
     pub fn set_trial_may_exceed(&mut self, may_exceed: bool) {
         self.room.trial_may_exceed = may_exceed;
     }
 
-    /// Whether it does.
+    /// Whether speculative execution may use the space reserved for committed operations.
     pub fn trial_may_exceed(&self) -> bool {
         self.room.trial_may_exceed
     }
 
-    /// The refusal of a write that is about to be executed; None if it is admitted.
+    /// Returns the error that rejects a write, or None if it is admitted.
     #[inline]
     pub(crate) fn admit(&mut self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
         if !self.store.has_fourth_engine() {
@@ -34,7 +37,7 @@ impl Engine {
         self.room.ahead_bytes = self.room.ahead_bytes.saturating_sub(Room::UNASKED_BYTES);
         match &self.room.verdict {
             Verdict::Open => {
-                // Its own long arguments have come ahead of it.
+                // The operation's large arguments are already stored.
                 let own_bytes = if op.has_staged() { self.staged_bytes(op) } else { 0 };
                 self.refusal_of(Adds::of(op.command.spec(), Db(op.db), op.argv()), own_bytes)
             }
@@ -43,7 +46,7 @@ impl Engine {
         }
     }
 
-    /// Decides for all operations of a transaction that begins.
+    /// Makes one admission decision for all operations of a transaction.
     pub(crate) fn admit_transaction(&mut self, op: &OpRef<'_>) {
         if !self.store.has_fourth_engine() {
             return;
@@ -61,17 +64,18 @@ impl Engine {
             self.room.verdict = match self.refusal_of(adds, 0) {
                 Ok(None) => continue,
                 Ok(Some(refusal)) => Verdict::Refused(refusal),
-                // The operation meets the same damage, and tells of it.
+                // The operation will hit the same corruption and report it.
                 Err(_) => Verdict::Open,
             };
             return;
         }
     }
 
-    /// The refusal by the first of these limits that is full. `own_bytes` of the shard's content do not count.
+    /// Returns the error for the first exhausted limit, excluding `own_bytes` from the shard's
+    /// usage.
     #[inline]
     fn refusal_of(&mut self, adds: Adds, own_bytes: u64) -> Result<Option<WireError>, StoreError> {
-        // Keys that come from another shard were admitted by their family there.
+        // Migrated keys already passed their family's quota on the source shard.
         if let Some(db) = adds.to_family.filter(|_| self.puts.is_none())
             && let Some(family) = Gauge::of_family(&self.store, db)?.filter(Gauge::is_full)
         {

@@ -1,4 +1,4 @@
-//! How long one command of a tenant may take, and how much it may answer. No entry of the log depends on that.
+//! Time and reply size limits for a tenant's commands. Applying the log never depends on them.
 
 use std::sync::OnceLock;
 
@@ -9,34 +9,34 @@ use cairn_store::{Db, View};
 use crate::keyspace::admission::limit_of;
 use crate::keyspace::names::name_of;
 
-/// A reply may have twice the bytes of its tenant's limit, and so many in any case.
+/// Lower bound of the reply limit, which is otherwise twice the tenant's memory quota.
 const REPLY_BYTES_MIN: u64 = 8 << 20;
 
-/// The rules of a tenant's user that its shard goes by.
+/// The settings of a tenant's user that the shard enforces.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TimeRules {
-    /// The time of one script or write; 0 is no limit.
+    /// Time limit per script or write; 0 is unlimited.
     pub time_limit_ms: u64,
-    /// Its processor time each second; 0 is no limit.
+    /// CPU time per second; 0 is unlimited.
     pub cpu_ms: u64,
-    /// It is suspended or deleted.
+    /// The tenant is suspended or deleted.
     pub is_shut_out: bool,
 }
 
-/// Gives those of the tenant with that name. A deleted tenant's name is empty.
+/// Looks up a tenant's settings by name. A deleted tenant's name is empty.
 type Find = Box<dyn Fn(&[u8]) -> TimeRules + Send + Sync>;
 
-/// Knows the time limits of tenants, which lie in the records of their users.
+/// Resolves tenants' time limits, which are stored in their user records.
 #[derive(Default)]
 pub struct TimeLimits(OnceLock<Find>);
 
 impl TimeLimits {
-    /// Has `find` say them; the first one does.
+    /// Installs the lookup function. Only the first call takes effect.
     pub fn find_by(&self, find: Find) {
         let _ = self.0.set(find);
     }
 
-    /// The rules of a tenant. The caller must hold no engine.
+    /// Returns a tenant's settings. The caller must not hold an engine lock.
     pub fn of(&self, name: &[u8]) -> TimeRules {
         self.0.get().map(|find| find(name)).unwrap_or_default()
     }
@@ -49,12 +49,13 @@ pub struct Allowance {
     pub name: Vec<u8>,
     /// 0 is no limit.
     pub time_limit_ms: u64,
-    /// For replies, and for the operations that a script comes to.
+    /// Size limit for replies and for the operations a script generates.
     pub reply_bytes: usize,
 }
 
 impl Allowance {
-    /// That of a tenant's database, as far as the pool has it. Damage is told by the command.
+    /// Returns the limits stored in the pool for a tenant's database. Corruption is left for the
+    /// command to report.
     pub fn of(view: &View<'_>, db: Db) -> Allowance {
         let name = name_of(view, db).unwrap_or_default().unwrap_or_default();
         let limit_bytes = limit_of(view, db).unwrap_or_default().map_or(u64::MAX, |it| it.0);
@@ -65,13 +66,13 @@ impl Allowance {
         }
     }
 
-    /// The same with its time limit. The caller must hold no engine.
+    /// Adds the time limit. The caller must not hold an engine lock.
     #[must_use]
     pub fn timed_by(self, limits: &TimeLimits) -> Allowance {
         Allowance { time_limit_ms: limits.of(&self.name).time_limit_ms, ..self }
     }
 
-    /// The reply to a command that was cut off.
+    /// Returns the error for a command that exceeded a limit.
     pub fn refusal(&self, cut_off: CutOff) -> WireError {
         WireError::Custom(match cut_off {
             CutOff::Time => format!(

@@ -1,7 +1,7 @@
-//! The one way in which an entry of the log takes effect. Every replica goes it: the one that proposed the entry, its
-//! followers, and any that replays its log. A rule that only one of them knew would make that replica differ.
+//! The single code path that applies a log entry. The leader, followers and log replay all use it,
+//! so that replicas cannot diverge.
 //!
-//! The callers differ only in where they have the operations from, and where the replies go.
+//! Callers differ only in the source of the operations and the destination of the replies.
 
 use std::fmt;
 
@@ -20,11 +20,11 @@ use crate::entry::engine::Engine;
 use crate::entry::transaction::Parts;
 use crate::entry::void::{Position, Void};
 
-/// An entry that is being applied, and how far that has come.
+/// Progress through the entry being applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Applying {
     term: Term,
-    /// Of the next operation.
+    /// Position of the next operation.
     position: Position,
     /// The time of all operations, and the seed of the first.
     first: At,
@@ -33,7 +33,7 @@ pub struct Applying {
 }
 
 impl Applying {
-    /// Stands before the first operation of an entry.
+    /// Starts at the entry's first operation.
     ///
     /// # Errors
     /// [`Unapplied::Newer`].
@@ -46,7 +46,7 @@ impl Applying {
         Ok(Applying { term, position, first, engine_version, evicts_behind })
     }
 
-    /// For reads that are answered as those between operations are, although there is no entry.
+    /// Creates a placeholder for serving a batch's reads when there is no entry.
     #[must_use]
     pub fn without_entry(first: At) -> Applying {
         let position = Position { entry: LogIndex(0), op: 0 };
@@ -65,7 +65,7 @@ impl Applying {
         self.term
     }
 
-    /// The place of the next operation.
+    /// The position of the next operation.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
@@ -78,11 +78,11 @@ impl Applying {
         At { seed: self.first.seed.wrapping_add(self.position.op.into()), ..self.first }
     }
 
-    /// Executes the next operation, unless it is void, and writes its reply.
+    /// Executes the next operation, unless it is aborted, and writes its reply.
     ///
     /// # Errors
-    /// [`Unapplied`]. The operation stays the next one, nothing is written into `w`, and nobody is told of its
-    /// changes. It may have been done in part: only [`Engine::rewind`] makes the engine whole again.
+    /// [`Unapplied`]. The position does not advance, `w` is unchanged, and no events are published.
+    /// The operation may be partially applied; only [`Engine::rewind`] restores a consistent state.
     #[inline]
     pub fn next(
         &mut self,
@@ -94,7 +94,7 @@ impl Applying {
         self.next_in_parts(engine, op, key, w, None)
     }
 
-    /// The same for a caller that wants the replies of a transaction one by one.
+    /// Like [`next`](Self::next), but can deliver a transaction's replies individually.
     ///
     /// # Errors
     /// As [`next`](Self::next).
@@ -114,7 +114,7 @@ impl Applying {
         engine.set_evicts_behind(self.evicts_behind);
         let start = w.position();
         engine.watches.events.open();
-        // The receipt of a void operation may be the very thing that has failed.
+        // An aborted operation's dedup record may itself have caused the failure.
         let applied = match op.once().filter(|_| !engine.is_void(self.position)) {
             None => self.execute(engine, op, key, w, parts),
             Some(once) => engine.once((op, once), &self.at(), (w, parts), |engine, w| {
@@ -148,12 +148,12 @@ impl Applying {
         engine.skip(op, &self.at())
     }
 
-    /// Counts the next operation as done, for its trial was [kept](Engine::keep_trial).
+    /// Advances past an operation whose speculative writes were [kept](Engine::keep_trial).
     pub fn next_is_kept(&mut self) {
         self.position.op += 1;
     }
 
-    /// The reply of the next operation, if it is void.
+    /// Returns the next operation's error reply if it is aborted.
     #[inline]
     pub fn voided(&self, engine: &Engine, op: &OpRef<'_>) -> Option<WireError> {
         if engine.voids.is_empty() {
@@ -164,7 +164,7 @@ impl Applying {
         own.map(|(void, _)| void.cause.reply()).or_else(spoiled)
     }
 
-    /// The reply of a script that comes next, if its trial has seen the writes of a void operation.
+    /// Returns the error for the next script if its dry run saw an aborted operation's writes.
     #[inline]
     pub fn spoiled(&self, engine: &Engine) -> Option<WireError> {
         engine.voids.iter().any(|(void, _)| void.spoils(self.position)).then_some(WireError::Static(
@@ -172,10 +172,11 @@ impl Applying {
         ))
     }
 
-    /// Ends the entry.
+    /// Finishes the entry.
     ///
     /// # Errors
-    /// The last receipt could not be stored. No operation is to blame, and the replica must apply nothing more.
+    /// The last dedup record could not be stored. No single operation is at fault, and the replica
+    /// must stop applying.
     pub fn finish(&self, engine: &mut Engine) -> Result<(), Fatal> {
         engine.store_receipt()?;
         engine.finish_entry(self.term, self.position.entry, self.first.now_ms);
@@ -183,7 +184,7 @@ impl Applying {
     }
 }
 
-/// Whoever applies an entry that it has not proposed.
+/// Applies entries that it did not propose.
 pub trait Executes {
     /// The engine, locked for writing.
     fn engine(&mut self) -> &mut Engine;
@@ -208,11 +209,11 @@ impl Executes for &mut Engine {
 pub enum Unapplied {
     /// It needs a version of the engine that this build does not have.
     Newer(u16),
-    /// Its bytes are no operations.
+    /// Its operations cannot be decoded.
     Damaged(OpError),
     /// An operation could not be executed.
     Failed(Fatal),
-    /// It declares an operation void that this replica has executed.
+    /// It aborts an operation that this replica has already executed.
     Executed(Void),
 }
 
@@ -238,8 +239,8 @@ impl From<Fatal> for Unapplied {
     }
 }
 
-/// Executes the operations of an entry from the next one on, and before the one at `until`. The entry must be
-/// [unfolded](Engine::unfold).
+/// Executes an entry's remaining operations, stopping before `until`. The entry must be
+/// [expanded](Engine::unfold).
 ///
 /// # Errors
 /// As [`Applying::next`].
@@ -259,8 +260,8 @@ pub fn apply_entry(
 }
 
 impl Engine {
-    /// Goes back to the end of the pool's last epoch. `replay` applies entries from there on, and nobody is told
-    /// of their changes a second time.
+    /// Rolls back to the end of the pool's last epoch, then runs `replay` to reapply entries with
+    /// notifications suppressed.
     ///
     /// # Errors
     /// As [`Store::rewind`](cairn_store::Store::rewind).
@@ -270,7 +271,7 @@ impl Engine {
         self.follow_store();
         self.set_deaf(true);
         let replayed = replay(self);
-        // Messages of scripts are noted whether anybody listens or not.
+        // Messages from scripts are recorded even without listeners.
         drop(self.watches.events.take());
         self.set_deaf(false);
         Ok(replayed)

@@ -1,4 +1,4 @@
-//! Applies the rules of a database around each write, and tells its leader what is due.
+//! Enforces a database's rules around each write and reports due maintenance to the leader.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Space;
@@ -15,16 +15,18 @@ use crate::keyspace::rules::{
 };
 use crate::keyspace::tenants::{held_bytes, may_evict};
 
-/// Bytes given up ahead of need, so that not every entry evicts: a part of the limit, up to so many bytes.
+/// Extra space to evict, so that not every entry evicts: the limit divided by this, up to a cap in
+/// bytes.
 const AHEAD_PART: u64 = 32;
 
 const AHEAD_BYTES: u64 = 64 << 10;
 
 impl Engine {
-    /// The databases whose uses must be in the log before `db` is read at `now_ms`. They could else go too early.
+    /// Returns the databases whose access must be logged before `db` is read at `now_ms`, or they
+    /// could expire early.
     pub fn unlogged_uses(&self, db: Db, now_ms: u64) -> impl Iterator<Item = Db> {
         let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
-        // Damage is told by the read.
+        // The read reports any corruption.
         with_family(db).filter(move |db| {
             view.used_and_ttl_ms(*db).ok().flatten().is_some_and(|(used_ms, ttl_ms)| {
                 ttl_ms > 0 && now_ms > used_ms.saturating_add(ttl_ms / TTL_PARTS)
@@ -32,14 +34,15 @@ impl Engine {
         })
     }
 
-    /// Whether the log is to learn of a read of `db` at `now_ms`, before it or soon after.
+    /// Whether a read of `db` at `now_ms` should be logged, before it or soon after.
     pub fn is_use_due(&self, db: Db, now_ms: u64) -> bool {
         let (view, now_ms) = (self.store.view(), now_ms.max(self.store.clock_ms()));
         let mut rules = with_family(db).filter_map(|db| view.used_and_ttl_ms(db).ok().flatten());
         rules.any(|rule| is_use_due(rule, now_ms))
     }
 
-    /// The refusal of a write in a database that may have a root block.
+    /// Checks a write against the rules of a database that may have a root block. Returns the
+    /// rejection, if any.
     pub(crate) fn before_write(&self, op: &OpRef<'_>) -> Result<Option<WireError>, StoreError> {
         let (spec, db) = (op.command.spec(), Db(op.db));
         match spec.id {
@@ -52,7 +55,7 @@ impl Engine {
         }
     }
 
-    /// After such a write: it was a use, and may have left work for the leader.
+    /// Records a write as an access to the database and schedules any resulting maintenance.
     pub(crate) fn after_write(
         &mut self,
         spec: &Spec,
@@ -84,7 +87,8 @@ impl Engine {
         }
     }
 
-    /// How many bytes a family has to give up, and by which policy; None if it need not, or may not.
+    /// Returns the bytes a family must evict and its policy, or None if eviction is unnecessary or
+    /// not allowed.
     pub(crate) fn excess_of(&self, db: Db) -> Result<Option<(u64, EvictionPolicy)>, StoreError> {
         let view = self.store.view().knowing(db.family());
         let limit =
@@ -97,13 +101,13 @@ impl Engine {
         Ok((excess > 0).then(|| (excess + (limit_bytes / AHEAD_PART).min(AHEAD_BYTES), policy)))
     }
 
-    /// Whether a write has brought a family above its limit, so that it has to give up keys.
+    /// Whether a write has put a family over its quota, so that it must evict.
     #[inline]
     pub fn is_crowded(&self) -> bool {
         !self.crowded.is_empty()
     }
 
-    /// Whether a database that is due may lose its rules with its deadline, unless it is a home.
+    /// Whether a due database may lose its rules when it expires, unless it is a home.
     pub fn may_lose_rules(&self, db: Db) -> bool {
         let is_mortal = |rules: cairn_store::Rules| rules.ttl_ms > 0 && rules.limit_bytes == 0;
         self.store.has_fourth_engine()
@@ -111,9 +115,9 @@ impl Engine {
             && self.store.view().facts(db).ok().flatten().is_some_and(|it| is_mortal(it.rules))
     }
 
-    /// The databases of this shard that are due at `now_ms`, and `most` at most.
+    /// Returns up to `most` databases that are due for maintenance at `now_ms`.
     pub fn due_databases(&self, now_ms: u64, most: usize) -> Vec<Db> {
-        // Damage is told by whoever scrubs.
+        // The scrubber reports any corruption.
         self.store.view().due_databases(now_ms, most).unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! The door for replicated operations.
+//! The entry point for replicated operations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,48 +36,50 @@ use crate::values::limits::Limits;
 pub struct Engine {
     pub(crate) store: Store,
     pub(crate) recency: Arc<Recency>,
-    /// Keys are evicted where there is no room.
+    /// Whether keys are evicted when memory is full.
     evicts: AtomicBool,
     pub(crate) watches: Arc<Watches>,
     pub(crate) running: Arc<Running>,
     time_limits: Arc<TimeLimits>,
-    /// Takes the place of `watches` while what is changed does not last.
+    /// Swapped with `watches` while notifications are suppressed.
     pub(crate) no_watches: Arc<Watches>,
     pub(crate) is_deaf: bool,
     limits: Limits,
     pub(crate) room: Room,
-    /// The engine version that the entry names which is being applied; [`Engine::rules`] is the one that counts.
+    /// The version in the current entry's header. [`Engine::rules`] returns the effective version.
     pub(crate) version: u16,
-    /// The number in its entry of the operation that comes next.
+    /// Index of the next operation within its entry.
     pub(crate) number: u32,
-    /// Those of the entry's that are answered `OOM` and not executed.
+    /// Indexes of the entry's operations to reject with `OOM`.
     denied: BTreeSet<u32>,
-    /// Which keys the shard has...
+    /// The units this shard owns.
     pub(crate) units: Arc<Units>,
-    /// ... and had before that was ever said.
+    /// Default ownership, until any is recorded.
     pub(crate) begins_with: Holding,
-    /// Units that the transaction which is being executed fills.
+    /// The units that the current transaction imports into.
     pub(crate) puts: Option<Run>,
-    /// Data that follow from keys and are kept beside them.
+    /// Data derived from keys, such as indexes.
     pub(crate) derived: AllDerived,
-    /// Families that a write has brought above their limit. Only the leader acts on that.
+    /// Families that a write has put over their quota. Only the leader acts on this.
     pub(crate) crowded: BTreeSet<Db>,
-    /// Operations to skip, each with the entry that says so. They stay until an epoch holds that entry.
+    /// Aborted operations, each with the entry that aborted it. Retained until an epoch includes
+    /// that entry.
     pub(crate) voids: Vec<(Void, LogIndex)>,
     pub(crate) receipts: Receipts,
-    /// Room for the reply of an operation that is executed once.
+    /// Reply buffer for exactly-once operations.
     pub(crate) reply: Vec<u8>,
 }
 
 impl Engine {
-    /// An engine over what the store holds. Nothing is read: opening takes no time.
+    /// Creates an engine over `store` without loading its data.
     pub fn new(store: Store) -> Engine {
         let mut engine = Engine::over(store, Arc::default(), Arc::default());
         engine.follow_units();
         engine
     }
 
-    /// An engine that answers reads as this one does now, while the pin lives. It must apply nothing.
+    /// Returns a read snapshot of this engine, valid while the pin lives. It must not apply
+    /// operations.
     pub fn stand_in(&mut self) -> (Engine, Pin) {
         let (store, pin) = self.store.stand_in();
         let engine = Engine {
@@ -90,7 +92,8 @@ impl Engine {
         (engine, pin)
     }
 
-    /// Holds events back, or tells them again. A client that has heard of a change must not read a stand-in.
+    /// Pauses or resumes event delivery. A client notified of a change must not then read an older
+    /// snapshot.
     pub fn hold_events(&self, is_held: bool) {
         self.watches.events.hold(is_held);
     }
@@ -122,12 +125,13 @@ impl Engine {
         }
     }
 
-    /// The store, to look at.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The store, to commit, configure and measure; what it holds is changed by operations only.
+    /// Returns the store for checkpoints, configuration and statistics. Only operations may change
+    /// its content.
     pub fn store_mut(&mut self) -> &mut Store {
         // The limit may be about to change.
         self.room.forget();
@@ -140,13 +144,13 @@ impl Engine {
         self.store.set_checksums(checksums);
     }
 
-    /// The store, for what changes it beside a client's operation.
+    /// Returns write access for changes outside a client's operation.
     pub(crate) fn door(&mut self) -> Door<'_> {
         Door::new(&mut self.store, &mut self.derived)
     }
 
-    /// Puts another store in the place of this one, as a replica does that gets a peer's; returns the
-    /// old one. Whoever watches anything finds it changed.
+    /// Replaces the store, as after a snapshot transfer, and returns the old one. Invalidates all
+    /// watches.
     pub fn replace_store(&mut self, store: Store) -> Store {
         self.watches.events.begin_operation(&store, Db(0));
         self.watches.touch_every_one();
@@ -157,7 +161,7 @@ impl Engine {
         old
     }
 
-    /// Reads anew all that is kept in memory of what the store holds.
+    /// Reloads all in-memory state derived from the store.
     pub(crate) fn follow_store(&mut self) {
         self.limits = Limits::of(&self.store.view());
         self.room.forget();
@@ -167,19 +171,19 @@ impl Engine {
         self.follow_indexes();
     }
 
-    /// Says whether changes are kept from those who watch or listen.
+    /// Suppresses or restores watch and event notifications.
     pub(crate) fn set_deaf(&mut self, is_deaf: bool) {
         if std::mem::replace(&mut self.is_deaf, is_deaf) != is_deaf {
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
     }
 
-    /// When encodings change.
+    /// Returns the thresholds at which encodings change.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// The script that is being executed aside.
+    /// Returns the state of the script running on a background thread.
     pub fn running(&self) -> &Arc<Running> {
         &self.running
     }
@@ -189,7 +193,7 @@ impl Engine {
         &self.time_limits
     }
 
-    /// The indexes of the databases 0 to 15, and those of them that are being filled.
+    /// Returns the total and backfilling index counts of databases 0 to 15.
     pub fn index_counts(&self) -> [[usize; 2]; Db::CLASSIC as usize] {
         let (view, indexes) = (self.store.view(), &self.derived.indexes);
         std::array::from_fn(|db| {
@@ -197,18 +201,18 @@ impl Engine {
         })
     }
 
-    /// Says which version the entry needs whose operations come next. Without this it is the usual one.
+    /// Sets the engine version for the next entry's operations. Defaults to the base version.
     pub fn begin_entry(&mut self, engine_version: u16) {
         self.version = engine_version;
     }
 
-    /// The engine version by whose rules the next operation is executed.
+    /// Returns the engine version that governs the next operation.
     #[inline]
     pub(crate) fn rules(&self) -> u16 {
         self.switched_version().unwrap_or(self.version)
     }
 
-    /// The engine version of the last switch in the log. Versions before 4 have none.
+    /// Returns the version of the last upgrade in the log; None before version 4.
     #[inline]
     pub fn switched_version(&self) -> Option<u16> {
         match self.store.has_fifth_engine() {
@@ -219,18 +223,16 @@ impl Engine {
 
     /// Executes one replicated operation and writes its reply into `w`.
     ///
-    /// A command that is wrong, or for which there is no room, is answered with Redis's error and
-    /// changes nothing.
+    /// A command that is invalid or out of memory gets Redis's error and changes nothing.
     ///
     /// # Errors
-    /// [`Fatal`]: the operation may have been executed in part. Nothing more must be applied before its trial is
-    /// taken back, or the engine is [rewound](Self::rewind).
+    /// [`Fatal`]: the operation may be partially applied. Apply nothing more until the speculative execution is rolled back or the engine is [rewound](Self::rewind).
     pub fn apply(&mut self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> Result<Effects, Fatal> {
         self.apply_hashed(op, None, at, w)
     }
 
-    /// As [`apply`](Self::apply), with the hash of one of its keys known from
-    /// [`prefetch`](Self::prefetch): `key` borrows the very bytes that the operation borrows.
+    /// Like [`apply`](Self::apply), with one key already hashed for [`prefetch`](Self::prefetch).
+    /// `key` must borrow the same bytes as the operation.
     ///
     /// # Errors
     /// As [`apply`](Self::apply).
@@ -260,7 +262,8 @@ impl Engine {
         })
     }
 
-    /// Gives an operation the room of one that is agreed on, and makes an error of its panic.
+    /// Runs an operation with access to the space reserved for committed operations, converting a
+    /// panic into an error.
     #[inline(always)]
     pub(crate) fn as_agreed(
         &mut self,
@@ -277,18 +280,19 @@ impl Engine {
         applied
     }
 
-    /// Forgets where an operation was that has failed in its middle.
+    /// Resets the in-progress state of an operation that failed partway.
     #[cold]
     pub(crate) fn break_off(&mut self) {
         self.store.break_off();
         self.end_exec();
     }
 
-    /// Passes over a void or repeated operation. It takes its numbers, and its stages go.
+    /// Skips an aborted or duplicate operation: consumes its operation numbers and drops its staged
+    /// arguments.
     #[cold]
     pub(crate) fn skip(&mut self, op: &OpRef<'_>, at: &At) -> Result<Effects, Fatal> {
         let parts: Vec<OpRef<'_>> = match op.command {
-            // One that cannot be read has never had numbers.
+            // An undecodable transaction never consumed any numbers.
             CommandId::InternalExec => {
                 Transaction::new(op, at).into_iter().flatten().map(|(part, _)| part).collect()
             }
@@ -351,7 +355,7 @@ impl Engine {
             Handler::Elsewhere
                 if matches!(op.command, CommandId::Publish | CommandId::SPublish) =>
             {
-                // A script has published it. Who subscribes here is told by this replica.
+                // Published by a script. Each replica notifies its local subscribers.
                 self.watches.events.begin_operation(&self.store, Db(op.db));
                 self.watches.events.note_published(op);
                 return Ok(Effects::default());
@@ -361,7 +365,8 @@ impl Engine {
                 return Ok(Effects::default());
             }
         };
-        // A fenced step is for whatever the shard has, and runs while clients are blocked.
+        // A fenced step applies to whichever units the shard owns, and runs while clients are
+        // blocked.
         let is_elsewhere = !self.units.has_all()
             && op.fence().is_none()
             && (self.lacks(spec, Db(op.db), argv) || self.lacks_fence(op));
@@ -425,7 +430,7 @@ impl Engine {
         }
     }
 
-    /// The context of a write without staged arguments, in a database that the shard has.
+    /// Builds the context for a write without staged arguments, in a database this shard owns.
     #[inline]
     fn context(&mut self, command: CommandId, db: Db, at: At) -> WriteContext<'_> {
         let version = self.rules();
@@ -452,7 +457,7 @@ impl Engine {
         }
     }
 
-    /// Counts the next operation; says whether it is denied.
+    /// Consumes the next operation number and returns whether that operation is denied.
     #[inline]
     pub(crate) fn is_next_denied(&mut self) -> bool {
         let is_denied = self.denies_next();
@@ -460,29 +465,29 @@ impl Engine {
         is_denied
     }
 
-    /// The same without counting it.
+    /// Whether the next operation is denied, without consuming its number.
     #[inline]
     pub(crate) fn denies_next(&self) -> bool {
         !self.denied.is_empty() && self.denied.contains(&self.number)
     }
 
-    /// Takes note of whether keys are evicted where there is no room.
+    /// Sets whether keys are evicted when memory is full.
     pub fn set_evicts(&self, evicts: bool) {
         self.evicts.store(evicts, Ordering::Relaxed);
     }
 
-    /// Whether they are.
+    /// Whether keys are evicted when memory is full.
     #[inline]
     pub fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed)
     }
 
-    /// What is answered for an operation that finds no room in the pool.
+    /// Returns the error for an operation that does not fit in the pool.
     pub fn no_room(&self) -> WireError {
         no_room(&self.store, self.evicts())
     }
 
-    /// Forgets what holds within one entry only.
+    /// Resets per-entry state.
     #[inline]
     pub(crate) fn begin_anew(&mut self) {
         self.number = 0;
@@ -491,7 +496,7 @@ impl Engine {
         self.denied.clear();
     }
 
-    /// Takes note that all operations up to a log entry have been applied, and of its time.
+    /// Marks the log as applied through `index` and advances the clock to the entry's timestamp.
     pub fn finish_entry(&mut self, term: Term, index: LogIndex, now_ms: u64) {
         self.begin_anew();
         let sealed = self.store.sealed_applied().1;
@@ -502,7 +507,7 @@ impl Engine {
         self.watches.events.ring();
     }
 
-    /// The key with its slot and hash, for [`prefetch`](Self::prefetch) and what follows it.
+    /// Computes a key's slot and hash, for [`prefetch`](Self::prefetch) and the subsequent command.
     #[inline]
     pub fn hash<'k>(&self, key: &'k [u8]) -> Key<'k> {
         self.store.key(key)
@@ -514,8 +519,8 @@ impl Engine {
     }
 }
 
-/// What is answered for an operation that finds no room in the pool, in words that say what takes it: the
-/// medium, snapshots or the data. Replies are this replica's own; what it does is the same everywhere.
+/// Returns an OOM error that names the cause: storage, snapshots or data. The text may differ
+/// between replicas; the effect does not.
 fn no_room(store: &Store, evicts: bool) -> WireError {
     if let Some(refusal) = store.medium_refusal() {
         return WireError::Custom(format!(
@@ -523,7 +528,7 @@ fn no_room(store: &Store, evicts: bool) -> WireError {
         ));
     }
     if !store.is_filled_by_snapshots() {
-        // A limit alone refuses no write where keys can go.
+        // With eviction enabled, the limit alone never rejects a write.
         return match evicts && store.newest_snapshot() != Epoch(0) {
             true => WireError::Static(
                 "OOM keys that a snapshot sees give no room when they are evicted: drop it (CAIRN.SNAPSHOT \
@@ -544,9 +549,9 @@ fn no_room(store: &Store, evicts: bool) -> WireError {
     })
 }
 
-/// What of a writer's failures is a reply. The rest would let replicas diverge: a pool that has
-/// physically no room left too, for another replica's may have, and the operation may have been done
-/// in part. Whoever proposes operations sees to it that they find room (`estimate`).
+/// Converts a write's failure into an error reply, unless continuing could make replicas diverge.
+/// That includes a physically full pool: another replica may have space, and the operation may be
+/// partially applied. The proposer must ensure that operations fit (`estimate`).
 #[inline(never)]
 fn write_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {
@@ -560,7 +565,7 @@ fn write_error(failure: Failure) -> Result<WireError, StoreError> {
 }
 
 impl Engine {
-    /// To be called when the store was changed otherwise than by an operation: the definitions are read anew.
+    /// Reloads index definitions. Call after changing the store outside an operation.
     pub(crate) fn follow_indexes(&mut self) {
         self.derived.indexes.forget_all(&self.store);
     }
@@ -652,7 +657,7 @@ mod tests {
         assert_eq!(bench.engine.store().clock_ms(), now_ms + 1000);
         bench.check(&[("SET k v PX 100", "+OK"), ("OBJECT IDLETIME k", ":0")]);
         assert_eq!(bench.internal(|out| internal::encode_clock(out, now_ms)), b"+OK\r\n");
-        // What was written meanwhile keeps the deadline that it was given.
+        // Keys written in the meantime keep their expiry times.
         bench.check(&[("PTTL k", ":1100"), ("OBJECT IDLETIME k", ":0"), ("SET k v PX 100", "+OK")]);
         bench.engine.finish_entry(Term(1), LogIndex(3), now_ms);
         assert_eq!(bench.engine.store().clock_ms(), now_ms);
@@ -682,7 +687,7 @@ mod tests {
 
     #[test]
     fn the_limit_is_met_whatever_was_asked_before() {
-        // What one replica knows from asking ahead, another that has just started asks anew.
+        // A replica with cached headroom must decide like a restarted one that recomputes it.
         let mut bench = Bench::full_at(3 << 20);
         let mut fresh = Bench::full_at(3 << 20);
         let value = vec![b'x'; 30_000];

@@ -31,8 +31,8 @@ impl Engine {
         self.units.stand_still() || self.is_in_operation()
     }
 
-    /// Whether a command without a token is one that only a coordinator may send to this shard. Its sender has an old
-    /// shard map, or has coordinated before the switch to engine version 5.
+    /// Whether a coordinator-only command lacks its fencing token. The sender has a stale shard
+    /// map, or was coordinator before the upgrade to engine version 5.
     pub(crate) fn lacks_fence(&self, op: &OpRef<'_>) -> bool {
         let is_step = match op.command {
             CommandId::FlushDb => op.db == 0,
@@ -59,11 +59,11 @@ impl Engine {
             }
             return Ok(Effects::default());
         }
-        // Followers suppress replies, and must come to the same token.
+        // Followers suppress replies, but need the outcome to store the same token.
         let mut reply = Vec::new();
         let mut own = Writer::new(&mut reply, Proto::Resp2);
         let effects = self.execute_command(op, None, at, &mut own, None)?;
-        // A drop must also bar the late creation of a snapshot that this shard has not got.
+        // Dropping a missing snapshot must still fence off its delayed creation.
         let is_dropped = op.command == CommandId::SnapshotDrop
             && Cause::of_reply(&reply) == Some(Cause::NoSnapshot);
         if reply.starts_with(b"-") && !is_dropped {
@@ -124,7 +124,7 @@ mod tests {
         fenced(bench, Fence::new(id, step), line)
     }
 
-    /// All three steps of an operation; the reply to the middle one.
+    /// Runs all three steps of an operation and returns the execute step's reply.
     fn operate(bench: &mut Bench, id: u64, line: &str) -> String {
         step(bench, id, Hold, "hold");
         let reply = step(bench, id, Execute, line);

@@ -1,5 +1,5 @@
-//! Operations that are too long for one record of the log. They go ahead in pieces, as long arguments do, and their
-//! entry names the stage in their place.
+//! Operations too large for one log record. Like large arguments, they are staged in chunks, and
+//! their entry holds only a reference.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{
@@ -11,22 +11,22 @@ use cairn_store::{Db, StoreError};
 use crate::base::version::LONG_OPERATIONS;
 use crate::entry::engine::Engine;
 
-/// Operations that were staged.
+/// A reference to staged operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Staged {
-    /// The stage's number.
+    /// The stage ID.
     pub id: u64,
-    /// Bytes of all of them.
+    /// Total size of the operations.
     pub len_bytes: u64,
 }
 
-/// Appends what an entry holds in the place of staged operations. It is the last of its entry.
+/// Appends the placeholder for staged operations. It must be last in its entry.
 pub fn encode_long(out: &mut Vec<u8>, staged: Staged) {
     let words = [&b"_long"[..], &staged.id.to_le_bytes(), &staged.len_bytes.to_le_bytes()];
     encode_op(out, CommandId::InternalLong, Db::STAGE.0, Argv::from(&words));
 }
 
-/// The operations that `op` stands for; None where it is one itself.
+/// Returns the staged operations that `op` references, or None for an ordinary operation.
 pub fn staged_by(op: &OpRef<'_>) -> Option<Staged> {
     if op.command != CommandId::InternalLong {
         return None;
@@ -35,23 +35,24 @@ pub fn staged_by(op: &OpRef<'_>) -> Option<Staged> {
     Some(Staged { id: number(1)?, len_bytes: number(2)? })
 }
 
-/// The operations that lie staged for an entry.
+/// Returns the staged operations that an entry references.
 pub fn staged_for(entry: &EntryRef<'_>) -> Option<Staged> {
     let may_name = entry.header().engine_version >= LONG_OPERATIONS;
     may_name.then(|| entry.ops().last()?.ok()).flatten().and_then(|op| staged_by(&op))
 }
 
 impl Engine {
-    /// Whether all of them are there. They are not where the stage found no room, or was dropped meanwhile.
+    /// Whether the operations are fully staged. False if staging ran out of space or the stage was
+    /// dropped.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// The store is corrupt.
     pub fn has_staged(&self, staged: Staged) -> Result<bool, StoreError> {
         let record = self.store().get(Db::STAGE, &self.hash(&staged.id.to_le_bytes()))?;
         Ok(record.is_some_and(|record| record.value().len() == staged.len_bytes))
     }
 
-    /// The operations; None where they are not all there.
+    /// Returns the staged operations, or None if they are incomplete.
     ///
     /// # Errors
     /// As [`has_staged`](Self::has_staged).
@@ -61,13 +62,13 @@ impl Engine {
         whole.map(|record| record.value().to_vec()).transpose()
     }
 
-    /// An entry with the operations in their place that it only names; None where it names none, or they are not
-    /// all there. It does nothing then.
+    /// Returns the entry with its staged operations inlined. None if it references none, or if they
+    /// are incomplete, in which case the reference has no effect.
     ///
     /// # Errors
     /// As [`has_staged`](Self::has_staged).
     pub fn unfold(&self, payload: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        // Whatever is wrong with an entry, applying it says so.
+        // A malformed entry is reported when it is applied.
         let Ok(entry) = EntryRef::decode(payload) else { return Ok(None) };
         let header = *entry.header();
         let Some(staged) = staged_for(&entry) else { return Ok(None) };
@@ -118,7 +119,7 @@ mod tests {
         bench.internal(|out| encode_stage(out, 7, 10, rest));
         let whole = entry(3, LONG_OPERATIONS, &[&first, &ops]);
         assert_eq!(bench.engine.unfold(&folded).unwrap(), Some(whole));
-        // A value that looks like the name of a stage is a value.
+        // A value that looks like a stage reference is not expanded.
         let mut value = Vec::new();
         let words = [&b"SET"[..], b"k", &name];
         encode_op(&mut value, CommandId::Set, 0, Argv::from(&words));

@@ -1,4 +1,4 @@
-//! The [`Engine`](engine::Engine): how entries of the log take effect, and how reads are answered.
+//! The [`Engine`](engine::Engine): applies log entries and serves reads.
 
 pub(crate) mod admission;
 pub(crate) mod allowance;

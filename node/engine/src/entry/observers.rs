@@ -1,4 +1,4 @@
-//! The engine's side of watches and of the record of use.
+//! The engine's interface to watches and access metadata.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,18 +16,17 @@ impl Engine {
         &self.watches
     }
 
-    /// What a key holds at `now_ms`; None when there is no such key, or
-    /// it is damaged.
+    /// Returns a key's type at `now_ms`, or None if it is missing or corrupt.
     pub fn holds(&self, db: Db, name: &[u8], now_ms: u64) -> Option<Type> {
         let record = self.store().get(db, &self.store().key(name)).ok()??;
         let now_ms = now_ms.max(self.store().clock_ms());
         exists_at(&self.store().view(), &record, now_ms).ok()?.then(|| record.ty())
     }
 
-    /// Adds a key to what `watch` watches, from here on.
+    /// Adds a key to `watch`.
     ///
     /// # Errors
-    /// When the key's place in the store is damaged.
+    /// The lookup hit corruption.
     pub fn watch(
         &self,
         watch: &Arc<Watch>,
@@ -37,7 +36,7 @@ impl Engine {
     ) -> Result<(), StoreError> {
         let key = self.store().key(name);
         let record = self.store().get(db, &key)?;
-        // One that has expired is as good as gone: that it is cleared away changes nothing.
+        // An expired key counts as missing, so deleting it must not invalidate the watch.
         let deadline_ms = record
             .and_then(|record| record.deadline_ms())
             .filter(|at| !has_passed(Some(*at), now_ms));
@@ -48,22 +47,23 @@ impl Engine {
         Ok(())
     }
 
-    /// When keys were used, for eviction and its policy.
+    /// Returns the access metadata used for eviction.
     pub fn recency(&self) -> &Arc<Recency> {
         &self.recency
     }
 
-    /// Puts a [successor](Recency::successor) in its place.
+    /// Replaces the access metadata with its [successor](Recency::successor).
     pub fn set_recency(&mut self, recency: Arc<Recency>) {
         self.recency = recency;
     }
 
-    /// Whether keys may be evicted by the record, so that it is worth keeping.
+    /// Whether eviction may need access metadata.
     pub fn needs_recency(&self) -> bool {
         self.evicts() || self.recency.serves_databases()
     }
 
-    /// The length that the record's [cells](Recency::cells) should have for the keys that there are.
+    /// Returns the appropriate length of the access metadata's [cells](Recency::cells) for the
+    /// current key count.
     pub fn recency_len(&self) -> usize {
         let view = self.store.view();
         let keys = Db::classic().map(|db| view.len(db)).sum::<u64>() + view.totals().keys;

@@ -1,6 +1,6 @@
-//! An operation with a [name](cairn_protocol::once) is executed the first time that it comes, and answered from its
-//! [receipt](crate::keyspace::receipts) after that. Every replica decides so when it applies the operation, so two
-//! attempts need not know of each other.
+//! Exactly-once execution. An operation with a [request ID](cairn_protocol::once) runs the first
+//! time; retries are answered from its [dedup record](crate::keyspace::receipts). Every replica
+//! decides at apply time, so attempts need no coordination.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Effort;
@@ -23,20 +23,20 @@ use crate::keyspace::Touch;
 use crate::keyspace::receipts::{Bar, Closed, Kept, Receipts, time_of};
 use crate::keyspace::units::Holding;
 
-/// The reply of a `_recall` that is the first under its name, and leaves [`Kept::Nothing`].
+/// The reply to a `_recall` that is the first with its request ID and records [`Kept::Nothing`].
 pub const CLAIMED: &[u8] = b"+CLAIMED\r\n";
-/// Bytes of replies from which a batch's reads are put off, to be made as the client takes them.
+/// Reply size beyond which a batch's reads are deferred, to run as the client consumes replies.
 pub const REPLY_BYTES: usize = 8 << 20;
-/// A long read is made in place, so that its reply can be kept, if its keys hold no more than this.
+/// A slow read runs inline, so that its reply can be saved, if its keys total at most this.
 const READ_BYTES_MAX: u64 = 4 << 20;
-/// A longer buffer is given back after its use.
+/// Larger reply buffers are freed after use.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Requests under way may be so much older than a clock that has just been set back.
+/// How far in-flight requests may predate a clock that was just set back.
 const UNDER_WAY_MS: u64 = 2000;
 
 const NO_REPLY: &str =
     "NOREPLY the command was begun before, and its reply is not kept: it is not executed again";
-/// Our libraries know it by its first words, since a script may use the same code.
+/// Client libraries match its first words, since a script may use the same error code.
 const TOO_LATE: &str = "TOOLATE the time is over a minute old, or its id has had a later one: the command is not \
                         executed now, and may have been before";
 const TOO_EARLY: &str =
@@ -44,8 +44,9 @@ const TOO_EARLY: &str =
 const CLOSED: &str =
     "NOONCE the room for kept replies is used up: use ids again, or raise maxmemory";
 
-/// Appends the operation that stands in for the one with this name. It gets that one's reply, or else has the outcome
-/// `instead`, and bars that one for good. With a `unit` only the shard that has it decides.
+/// Appends a recall of the request `once`. It returns that request's saved reply, or else records
+/// the outcome `instead` and permanently blocks the request. With `unit`, only the owning shard
+/// decides.
 pub fn encode_recall(out: &mut Vec<u8>, once: Once, instead: Kept<'_>, unit: Option<Unit>) {
     let ((form, reply), start) = (instead.encode(), out.len());
     let unit = unit.map_or(u16::MAX, Unit::get).to_le_bytes();
@@ -54,7 +55,7 @@ pub fn encode_recall(out: &mut Vec<u8>, once: Once, instead: Kept<'_>, unit: Opt
     set_once(out, start, Some(once));
 }
 
-/// The outcome that an operation brings along, as its last two words.
+/// Returns the outcome embedded in an operation's last two arguments.
 fn told_by<'a>(op: &OpRef<'a>) -> Option<Kept<'a>> {
     let at = match op.command {
         CommandId::InternalRecall => 2,
@@ -70,7 +71,7 @@ fn database_of(op: &OpRef<'_>) -> Db {
     Db(body.and_then(|body| operations(body).next()?.ok()).map_or(op.db, |first| first.db))
 }
 
-/// Whether a client is meant to send its command again after this outcome.
+/// Whether the client is expected to retry after this outcome.
 fn is_passing(kept: Kept<'_>) -> bool {
     match kept {
         Kept::Reply(_, [b'-', text @ ..]) => {
@@ -80,7 +81,7 @@ fn is_passing(kept: Kept<'_>) -> bool {
     }
 }
 
-/// Writes a reply, in parts if it is a transaction's and they are wanted.
+/// Writes a reply, splitting a transaction's into `parts` if requested.
 fn give(reply: &[u8], w: &mut Writer<'_>, parts: Option<Parts<'_>>) {
     let Some((parts, (_, mut rest))) = parts.and_then(|it| Some((it, elements(reply)?))) else {
         return w.raw(reply);
@@ -96,7 +97,7 @@ fn give(reply: &[u8], w: &mut Writer<'_>, parts: Option<Parts<'_>>) {
 }
 
 impl Engine {
-    /// Has an operation executed by `execute`, unless its receipt bars it.
+    /// Runs `execute`, unless deduplication rejects the operation.
     #[inline(never)]
     pub(crate) fn once(
         &mut self,
@@ -123,7 +124,7 @@ impl Engine {
             return Ok(Effects { elsewhere, ..self.skip(op, at)? });
         }
         let is_read = op.command.spec().answered_by == AnsweredBy::Read;
-        // A node's recall must bar its batch, and its sender mostly has a receipt already.
+        // A node's recall must block its batch, and the sender usually has a dedup record already.
         let is_recall = op.command == CommandId::InternalRecall;
         let is_denied = self.denies_next() && !(is_recall && once.kind == SenderKind::Node);
         if is_denied && is_recall {
@@ -141,11 +142,11 @@ impl Engine {
             _ if effects.elsewhere > 0 && is_refused => (Kept::Elsewhere, true),
             Some(told) if !is_refused => (told, told == Kept::Elsewhere),
             _ if effects.deferred => (Kept::Nothing, false),
-            // The errors of a read may be this replica's own.
+            // A read error may be local to this replica.
             _ => (Kept::Reply(once.proto, &reply), !is_read),
         };
         if once.kind == SenderKind::Node || !(may_pass && is_passing(kept)) {
-            // A transaction that brings other receipts has closed this one.
+            // A transaction that imports other dedup records closes this one.
             if !self.receipts.is_open_for(&once) {
                 self.with_receipts(|receipts, door| receipts.open(door, &once))?;
             }
@@ -155,7 +156,7 @@ impl Engine {
                 }
                 SenderKind::Node => kept,
             };
-            // A pool that denies a write may have no room for its receipt either.
+            // If the write was denied, its dedup record may not fit either.
             self.receipts.add(&self.store, &once, kept, !is_denied);
         }
         give(&reply, w, parts);
@@ -166,7 +167,7 @@ impl Engine {
         Ok(effects)
     }
 
-    /// Answers a read that stands before a write, or puts it off. A repetition could not read the same any more.
+    /// Answers or defers a read that precedes a write. A retry would no longer see the same data.
     fn read_once(
         &mut self,
         (op, once): (&OpRef<'_>, &Once),
@@ -195,10 +196,10 @@ impl Engine {
         }
     }
 
-    /// Whether an operation with this name would be executed now.
+    /// Whether an operation with this request ID would execute now.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// The store is corrupt.
     pub fn is_first(&self, once: &Once, at: &At) -> Result<bool, Fatal> {
         if self.receipts.is_open_for(once) {
             return Ok(self.receipts.bar(once, at.now_ms).is_none());
@@ -208,13 +209,13 @@ impl Engine {
         Ok(stored.bar(once, at.now_ms).is_none())
     }
 
-    /// Stores the open receipt: no entry ends without that.
+    /// Flushes the open dedup record. Required before an entry ends.
     #[inline]
     pub(crate) fn store_receipt(&mut self) -> Result<(), Fatal> {
         if self.receipts.is_open() { self.with_receipts(Receipts::store) } else { Ok(()) }
     }
 
-    /// Changes receipts between two operations.
+    /// Updates dedup records between operations.
     fn with_receipts(
         &mut self,
         change: impl FnOnce(&mut Receipts, &mut Door<'_>) -> Result<(), StoreError>,
@@ -227,7 +228,7 @@ impl Engine {
         changed.map(drop)
     }
 
-    /// _RECALL unit form reply, where it is the first under its name.
+    /// Handles `_RECALL unit form reply` when its request ID is new.
     pub(crate) fn recall(&self, op: &OpRef<'_>, w: &mut Writer<'_>) -> Effects {
         let unit = op.argv()[1].try_into().ok().map(u16::from_le_bytes).and_then(Unit::new);
         let is_here = unit.is_none_or(|unit| self.units.of(unit) == Holding::Own);
@@ -265,7 +266,8 @@ impl Engine {
         Ok(Effects::default())
     }
 
-    /// Takes the horizons back with the shard's clock. They would bar all senders until it has caught up.
+    /// Lowers the dedup horizons after the clock is set back. Otherwise they would reject all
+    /// senders until it catches up.
     pub(crate) fn follow_clock(&mut self) -> Result<(), StoreError> {
         let latest_us = self.store.clock_ms().saturating_sub(UNDER_WAY_MS).saturating_mul(1000);
         let door = &mut Door::new(&mut self.store, &mut self.derived);

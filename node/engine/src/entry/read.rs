@@ -1,4 +1,4 @@
-//! The door for commands that only read.
+//! The entry point for read-only commands.
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::keys::keys_of;
@@ -20,13 +20,13 @@ use crate::observe::events::{EventClasses, Named};
 use crate::observe::recency::Recency;
 
 impl Engine {
-    /// Executes a reading command, whose arity has been checked, and writes its reply into `w`.
+    /// Executes a read-only command, whose arity has been checked, and writes its reply into `w`.
     ///
-    /// Readers may run side by side. Damage that a read meets is a reply: it names the place and
-    /// what to do, and the other keys stay readable.
+    /// Reads may run concurrently. Corruption becomes an error reply with its location and remedy;
+    /// other keys stay readable.
     ///
     /// # Errors
-    /// [`Fatal`] when the medium fails altogether.
+    /// [`Fatal`] if storage fails entirely.
     #[inline]
     pub fn read(
         &self,
@@ -39,8 +39,8 @@ impl Engine {
         self.read_hashed(spec, db, argv, None, at, w)
     }
 
-    /// As [`read`](Self::read), with the hash of one of its keys known from
-    /// [`prefetch`](Self::prefetch): `key` borrows the very bytes that `argv` borrows.
+    /// Like [`read`](Self::read), with one key already hashed for [`prefetch`](Self::prefetch).
+    /// `key` must borrow the same bytes as `argv`.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -57,9 +57,8 @@ impl Engine {
         self.read_with((Hold::Call, Touch::Use), spec, db, argv, key, at, w)
     }
 
-    /// As [`read_hashed`](Self::read_hashed), for callers that hold up others: a read that would
-    /// take long writes nothing and says so in [`Effects::deferred`]. `touch` says whether it counts as
-    /// a use of its keys.
+    /// Like [`read_hashed`](Self::read_hashed), for callers that block others: a slow read writes
+    /// nothing and sets [`Effects::deferred`]. `touch` controls whether access metadata is updated.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -119,7 +118,7 @@ impl Engine {
         Ok(effects)
     }
 
-    /// Tells who wants to know which of a command's keys are not there.
+    /// Emits `keymiss` events for a command's missing keys.
     #[inline(never)]
     fn tell_missed(&self, spec: &Spec, db: Db, argv: Argv<'_>, now_ms: u64) {
         let events = &self.watches.events;
@@ -138,9 +137,9 @@ impl Engine {
     }
 }
 
-/// As [`Engine::read`], on any root: with a pinned one a long read (KEYS) holds no lock.
+/// Like [`Engine::read`], on any root. On a pinned root, a slow read such as KEYS needs no lock.
 ///
-/// The caller makes sure that `at` is not before the shard's clock.
+/// `at` must not be earlier than the shard's clock.
 ///
 /// # Errors
 /// As [`Engine::read`].
@@ -157,9 +156,8 @@ pub fn read_view(
     execute(cx, spec, argv, w).map(|(effects, _)| effects)
 }
 
-/// As [`read_view`], for a caller that holds the root until the reply is sent: where the answer is
-/// a long string its bytes are lent. Then `w` has the reply's first line, and the caller sends
-/// those bytes and the end of the line.
+/// Like [`read_view`], but returns a large string zero-copy. `w` then holds only the reply header;
+/// the caller sends the bytes and the final CRLF, and keeps the root pinned until then.
 ///
 /// # Errors
 /// As [`Engine::read`].
@@ -206,7 +204,7 @@ fn execute(
         cx.lent = None;
         w.truncate_to(start);
         if matches!(failure, Failure::Deferred) {
-            // The one who reads it in the end counts what it found.
+            // Hits and misses are counted when the read is retried.
             return Ok((Effects { deferred: true, ..Effects::default() }, None));
         }
         let error = read_error(failure).map_err(|source| Fatal { command: spec.name, source })?;
@@ -216,8 +214,8 @@ fn execute(
     Ok((cx.effects, cx.lent))
 }
 
-/// A tenant's read under the lock, whose reply begins at `start`. It is put off once it has done much, whatever its
-/// handler expected.
+/// Runs a tenant's read under the lock, deferring it once it exceeds a work budget, regardless of
+/// the handler's estimate. Its reply begins at `start`.
 #[inline(never)]
 fn read_briefly(
     start: usize,
@@ -234,7 +232,7 @@ fn enter(cx: &mut ReadContext<'_>, spec: &Spec) -> Result<(), Failure> {
     rules::before_read(cx, spec)?.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
-/// What of a reader's failures is a reply.
+/// Converts a read's failure into an error reply, unless it is fatal.
 #[cold]
 fn read_error(failure: Failure) -> Result<WireError, StoreError> {
     match failure {

@@ -1,4 +1,4 @@
-//! Keeps the account of a tenant's [history](crate::keyspace::tenants) around each of its writes.
+//! Updates a tenant's [history](crate::keyspace::tenants) accounting around each write.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,12 @@ use crate::base::effects::Effects;
 use crate::entry::engine::Engine;
 use crate::keyspace::tenants::{WEIGH_WITHIN_MS, history_bytes_max};
 
-/// A tenant's family before a write.
+/// A tenant's usage before a write.
 #[derive(Clone, Copy)]
 pub(super) struct Before {
     has_history: bool,
     live_bytes: u64,
-    /// The write's arguments.
+    /// Size of the write's arguments.
     sent_bytes: u64,
 }
 
@@ -59,10 +59,10 @@ impl Engine {
             history.weighed_bytes = history.weighed_bytes.min(history.bytes_max);
         }
         if effects.changed > 0 || live_bytes != before.live_bytes || space == Space::Indexed {
-            // Bytes that were written and did not make the family larger have replaced others.
+            // Written bytes that did not grow the family must have replaced other bytes.
             let written_bytes = before.sent_bytes.max(self.room.reserved_bytes);
             let bytes = before.live_bytes.saturating_add(written_bytes).saturating_sub(live_bytes);
-            // A family that arrives brings its weight along.
+            // A migrated family arrives with its measured history size.
             let bytes = if self.puts.is_some() { 0 } else { bytes.min(history.bytes_max) };
             history.replaced_bytes = history.replaced_bytes.saturating_add(bytes.max(1));
         }
@@ -82,7 +82,7 @@ impl Engine {
         std::mem::take(&mut self.room.tenants.lock().unweighed)
     }
 
-    /// To be called when any tenant may have changed.
+    /// Invalidates cached tenant sizes. Call when any tenant may have changed.
     pub(super) fn forget_tenant_sizes(&mut self) {
         self.room.tenants.get_mut().resized = None;
     }

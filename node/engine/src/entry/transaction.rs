@@ -1,4 +1,4 @@
-//! Several operations as one: what EXEC proposes.
+//! Transactions: several operations wrapped in one, as proposed by EXEC.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -15,14 +15,14 @@ use crate::keyspace::receipts::Kept;
 
 const ADMITTED: &[u8] = b"admitted";
 
-/// Appends the operation that executes the operations in `body`, which lie back to back, with
-/// nothing between them.
+/// Appends an operation that atomically executes the concatenated operations in `body`.
 pub fn encode_exec(out: &mut Vec<u8>, body: &[u8]) {
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&[&b"_exec"[..], body]));
 }
 
-/// The same for the operations of a script. No limit refuses those that their leader has admitted on trial. A script
-/// that is executed once brings its outcome along, which only the leader knows. Both need the fourth engine.
+/// Appends a transaction with a script's writes. If the leader admitted them in the dry run, they
+/// skip limit checks. An exactly-once script embeds its outcome, which only the leader knows. Both
+/// require engine version 4.
 pub(crate) fn encode_rehearsed(
     out: &mut Vec<u8>,
     body: &[u8],
@@ -35,12 +35,12 @@ pub(crate) fn encode_rehearsed(
     encode_op(out, CommandId::InternalExec, 0, Argv::from(&words[..count]));
 }
 
-/// Whether a transaction was admitted on trial.
+/// Whether a transaction was already admitted in a dry run.
 pub(crate) fn is_admitted(op: &OpRef<'_>) -> bool {
     op.argv().get(2) == Some(ADMITTED)
 }
 
-/// The operations of a transaction in order, each with what it may know beside the data.
+/// An iterator over a transaction's operations, each with its timestamp and seed.
 #[derive(Clone, Debug)]
 pub struct Transaction<'a> {
     ops: Ops<'a>,
@@ -50,10 +50,10 @@ pub struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// The transaction that `op` is.
+    /// Decodes `op` as a transaction.
     ///
     /// # Errors
-    /// [`Fatal`] when this build cannot read all of it: executing a part would let replicas
+    /// [`Fatal`] if this build cannot decode all of it: partial execution would make replicas
     /// diverge.
     pub fn new(op: &OpRef<'a>, at: &At) -> Result<Transaction<'a>, Fatal> {
         let refuse = |text: String| Fatal {
@@ -76,7 +76,7 @@ impl<'a> Iterator for Transaction<'a> {
     type Item = (OpRef<'a>, At);
 
     fn next(&mut self) -> Option<Self::Item> {
-        // All were read before.
+        // Validated on construction.
         let op = self.ops.next()?.ok()?;
         self.left -= 1;
         Some((op, At { seed: self.draws.bits(), ..self.at }))
@@ -89,17 +89,16 @@ impl<'a> Iterator for Transaction<'a> {
 
 impl ExactSizeIterator for Transaction<'_> {}
 
-/// How a caller wants the replies of a transaction's operations.
+/// Receives a transaction's replies individually.
 pub struct Parts<'p> {
-    /// They stand in an array, as the reply of EXEC.
+    /// Wrap the replies in an array, as EXEC does.
     pub is_array: bool,
-    /// Is shown each of them, and where it ends in the writer.
+    /// Called with each reply and its end offset in the writer.
     pub answered: &'p mut dyn FnMut(&[u8], usize),
 }
 
 impl Engine {
-    /// Executes a transaction. An operation that answers an error does not keep the others from
-    /// being executed.
+    /// Executes a transaction. An error reply does not stop the remaining operations.
     pub(crate) fn exec(
         &mut self,
         op: &OpRef<'_>,

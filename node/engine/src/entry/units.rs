@@ -1,4 +1,4 @@
-//! Holds each operation against the units that the shard has, and changes these.
+//! Checks operations against the shard's unit ownership, and applies ownership changes.
 
 use std::sync::Arc;
 
@@ -30,12 +30,12 @@ pub fn is_about_own_scripts(spec: &Spec, db: u64) -> bool {
 }
 
 impl Units {
-    /// Whether the shard has the keys that belong with `key`.
+    /// Whether the shard owns `key`'s unit.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.has_all() || self.of(Unit::of(db.0, key)) == Holding::Own
     }
 
-    /// Whether a command names a key that another shard has.
+    /// Whether a command names a key that another shard owns.
     #[inline]
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
         !self.has_all() && self.lacks_some(spec, db, argv, has_fourth_engine)
@@ -43,8 +43,8 @@ impl Units {
 
     #[inline(never)]
     fn lacks_some(&self, spec: &Spec, db: Db, argv: Argv<'_>, has_fourth_engine: bool) -> bool {
-        // What the hidden database holds is this shard's own, and nodes' own operations are for the shard that
-        // they are proposed to.
+        // The staging database is shard-local, and internal operations target the shard they are
+        // proposed to.
         if db == Db::STAGE || spec.is_upkeep() {
             return false;
         }
@@ -61,21 +61,22 @@ impl Units {
             {
                 true
             }
-            // The listing knows from its cursor whether it is here.
+            // The handler checks ownership from its cursor.
             CommandId::DbList => false,
             _ if is_about_own_scripts(spec, db.0) => !self.has(db, b""),
             _ if spec.parent == Some(CommandId::Db) || spec.id == CommandId::SwapDb => {
                 !self.has(db, b"")
             }
-            // A search needs all keys of its database. Where they are spread, a node asks each shard for its part.
+            // A search needs the whole database. If it is sharded, a node collects partial results
+            // from each shard.
             _ if spec.shards == Shards::All(Merge::Documents) => !has_whole(self, db),
             _ if spec.shards.spans_indexes() => {
                 self.stand_still()
                     || db != Db(0) && !self.has_definitions(spec, db, has_fourth_engine)
             }
-            // What is on its way was read before, and would come back.
+            // Migrating keys were already copied and would reappear.
             CommandId::FlushAll | CommandId::FlushDb if is_leaving() => true,
-            // A database from 1 on is here whole, or not at all.
+            // Databases other than 0 are never split across shards.
             CommandId::DbSize
             | CommandId::FlushDb
             | CommandId::Keys
@@ -92,9 +93,10 @@ impl Units {
         }
     }
 
-    /// Whether a command about the definitions of a database from 1 on is for this shard.
+    /// Whether this shard handles an index definition command for a database other than 0.
     fn has_definitions(&self, spec: &Spec, db: Db, has_fourth_engine: bool) -> bool {
-        // Builds before the fourth engine send these ahead of the keys, outside the transactions that fill the unit.
+        // Builds before engine version 4 send these ahead of the keys, outside the import
+        // transactions.
         let is_sent_ahead =
             !db.is_in_table() && matches!(spec.id, CommandId::FtCreate | CommandId::FtAliasAdd);
         match self.of(Unit::of_family(db.0)) {
@@ -105,7 +107,7 @@ impl Units {
 }
 
 impl Engine {
-    /// The refusal of a command that reaches beyond the keys which the shard has.
+    /// Returns the error for a command that could access keys outside this shard.
     #[inline]
     pub(crate) fn refuses(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> Option<WireError> {
         match self.units.has_all() || self.puts.is_some() || db == Db::STAGE {
@@ -114,23 +116,23 @@ impl Engine {
         }
     }
 
-    /// How units stand here.
+    /// Returns this shard's unit ownership.
     pub fn units(&self) -> &Arc<Units> {
         &self.units
     }
 
-    /// Has the shard have nothing until it is given something: any but a cluster's first.
+    /// Makes the shard own no units by default, as all but a cluster's first shard do.
     pub fn begin_with_nothing(&mut self) {
         self.begins_with = Holding::Nothing;
         self.follow_units();
     }
 
-    /// Reads anew what the store says of them.
+    /// Reloads unit ownership from the store.
     pub(crate) fn follow_units(&mut self) {
         self.units = Arc::new(Units::read(&self.store.view(), self.begins_with));
     }
 
-    /// Whether a command names a key that another shard has.
+    /// Whether a command names a key that another shard owns.
     #[inline]
     pub fn lacks(&self, spec: &Spec, db: Db, argv: Argv<'_>) -> bool {
         self.units.lacks(spec, db, argv, self.store.has_fourth_engine()) && self.puts.is_none()
@@ -140,7 +142,7 @@ impl Engine {
     fn lacks_part(&self, part: &OpRef<'_>) -> bool {
         let (spec, db) = (part.command.spec(), Db(part.db));
         let defines = spec.shards.spans_indexes() && self.store.has_fourth_engine();
-        // Only a node that takes the data for unsharded sends these in a transaction.
+        // Only a node that believes the data is unsharded sends these in a transaction.
         let spans_shards = matches!(spec.shards, Shards::All(_))
             && (db == Db(0) || spec.space == Space::All)
             && self.store.has_fifth_engine();
@@ -149,13 +151,13 @@ impl Engine {
             || defines && db != Db(0) && !self.has(db, b"")
     }
 
-    /// Whether this shard has the keys that belong with `key`.
+    /// Whether this shard owns `key`'s unit.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.units.has(db, key)
     }
 
-    /// Begins a transaction; false when it is not to be executed here, for another shard has some of its
-    /// keys. Its operations count as passed over then.
+    /// Begins a transaction. Returns false, and counts its operations as skipped, if another shard
+    /// owns any of its keys.
     pub fn begin_exec(&mut self, op: &OpRef<'_>) -> bool {
         let body = || operations(op.argv().get(1).unwrap_or_default()).flatten();
         let first = body().next().filter(|first| first.command == CommandId::InternalUnits);
@@ -166,14 +168,14 @@ impl Engine {
                 self.puts = Some(run);
                 run.units().all(|unit| self.units.of(unit) == Holding::Awaited(attempt))
             }
-            // Any other change stands by itself.
+            // Other ownership changes are not allowed in a transaction.
             Some(_) => false,
         };
         if !is_here {
             self.puts = None;
             self.number = self.number.wrapping_add(u32::try_from(body().count()).unwrap_or(0));
         } else if self.puts.is_some() && !self.is_deaf {
-            // To clients nothing happens to keys that move.
+            // Migration must not trigger client notifications.
             std::mem::swap(&mut self.watches, &mut self.no_watches);
         }
         if is_here {
@@ -182,7 +184,7 @@ impl Engine {
         is_here
     }
 
-    /// Ends it.
+    /// Ends a transaction.
     pub fn end_exec(&mut self) {
         self.room.verdict = Verdict::Open;
         if self.puts.take().is_some() && !self.is_deaf {
@@ -253,17 +255,18 @@ impl Engine {
         };
         self.keep_units(self.units.with(run, holding))?;
         if let UnitsChange::Give(_) = change {
-            // What is watched may change elsewhere from here on.
+            // Watched keys may now change on another shard.
             self.watches.touch_run(run);
         }
         w.int(reply);
         Ok(Effects::default())
     }
 
-    /// Blocks or releases clients; false if there were none to release.
+    /// Blocks or unblocks the shard's clients. Returns false on releasing a shard that was not
+    /// blocked.
     ///
-    /// A fenced hold also stops migration, whose copies would outlive a flush. It waits until the keys that were given
-    /// away have arrived, and aborts the attempts that fill this shard.
+    /// A fenced hold also stops migration, whose copies would outlive a flush: it fails with
+    /// TRYAGAIN until outgoing keys have arrived, and aborts imports into this shard.
     fn hold(
         &mut self,
         is_held: bool,
@@ -298,7 +301,7 @@ impl Engine {
     }
 
     fn drop_units(&mut self, run: Run) -> Result<(), StoreError> {
-        // Relatives go before the first of their family.
+        // Drop a family's other databases before its first.
         for db in databases_in(&self.store.view(), run)?.into_iter().rev() {
             self.door().forget_db(db)?;
         }
@@ -320,8 +323,8 @@ impl Engine {
 
     /// _SHARDMAP text
     ///
-    /// A map follows the one whose revision is one less, and no other: so nobody writes over what he did not know
-    /// of. The reply is 1, or 0 when it was not taken.
+    /// Compare-and-swap: accepts a map only if its revision is the stored one plus one, which
+    /// prevents lost updates. Replies 1 if accepted, else 0.
     #[inline(never)]
     pub(crate) fn change_shard_map(
         &mut self,
@@ -331,7 +334,7 @@ impl Engine {
         let text = &argv[1];
         let known = read_shard_map(&self.store.view()).map_or(0, |map| map.revision);
         let map = std::str::from_utf8(text).ok().and_then(|text| ShardMap::decode(text).ok());
-        // A snapshot that was taken just before keeps the keys of the first shard where they are.
+        // A snapshot taken just before the first map pins the keys to the first shard.
         let keeps = known == 0 && !self.store.snapshots()?.is_empty();
         let follows = !keeps && map.is_some_and(|map| map.revision == known + 1);
         if follows {
@@ -357,7 +360,7 @@ mod tests {
 
     const ELSEWHERE: &str = "-ELSEWHERE another shard has this key";
 
-    /// Later engines want a fencing token for what concerns all shards.
+    /// Uses version 4, because later versions require a fencing token for cluster-wide operations.
     fn fourth_engine() -> Bench {
         let mut bench = Bench::beside_older_builds();
         bench.engine.store_mut().begin_fourth_engine();
@@ -425,7 +428,7 @@ mod tests {
         assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1");
         assert_eq!(change(&mut there, UnitsChange::Take(7), run), ":1", "a second word is no harm");
         there.check(&[("GET a", "$1|1"), ("SET a 5", "+OK"), ("DBSIZE", ":1")]);
-        // Whoever goes on with an earlier attempt finds that it has arrived.
+        // A retried migration finds that the unit has already arrived.
         assert_eq!(change(&mut there, UnitsChange::Await(8), run), ":1");
         there.check(&[("GET a", "$1|5")]);
         assert_eq!(change(&mut here, UnitsChange::Clear, run), ":0");
@@ -497,7 +500,7 @@ mod tests {
         assert!(!watch.is_broken(0));
         change(&mut bench, UnitsChange::Give(ShardId(1)), run_of("a"));
         assert!(watch.is_broken(0), "it may change elsewhere");
-        // What is on its way would come back.
+        // Migrating keys would reappear.
         bench.check(&[("FLUSHALL", ELSEWHERE), ("DBSIZE", ":1")]);
         let slot = Unit::of(0, b"a").get();
         let at = (u64::from(slot) << 48).to_string();
@@ -507,7 +510,7 @@ mod tests {
         assert!(reply.contains(&at), "the next shard goes on there: {reply}");
         change(&mut bench, UnitsChange::Clear, run_of("a"));
         bench.check(&[("FLUSHALL", "+OK"), ("DBSIZE", ":0")]);
-        // Another database is here whole or not at all.
+        // Other databases are never split across shards.
         let whole = Unit::of(3, b"");
         change(&mut bench, UnitsChange::Give(ShardId(1)), Run { first: whole, last: whole });
         bench.db = Db(3);

@@ -1,4 +1,4 @@
-//! What is new for those who wait for entries of streams.
+//! Readiness checks for clients blocked on streams.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{OpRef, encode_op};
@@ -13,8 +13,8 @@ use crate::values::stream::group::Group;
 use crate::values::stream::id::StreamId;
 
 impl Engine {
-    /// Whether XREAD or XREADGROUP has something to answer now: entries, or an error where there is no
-    /// group to read for any more.
+    /// Whether XREAD or XREADGROUP can reply now, with entries or with an error because the group
+    /// is gone.
     pub fn finds_entries(&self, op: &OpRef<'_>, now_ms: u64) -> bool {
         !foresee(op, || !self.has_entries(op, now_ms))
     }
@@ -30,7 +30,7 @@ impl Engine {
                 groups.and_then(|groups| groups.group(group).ok().flatten())
             });
             let behind = match (Start::parse(id, is_grouped), group) {
-                // What is wrong the command answers.
+                // Let the command report the error.
                 (Err(_), _) | (_, Some(None)) => return true,
                 (Ok(Start::Last), _) => return false,
                 (Ok(Start::New), Some(Some(group))) => {
@@ -54,8 +54,8 @@ impl Engine {
         })
     }
 
-    /// When XREADGROUP finds something next that others have been delivered; `None` if that is never, or if it does
-    /// not claim such entries.
+    /// Returns when XREADGROUP can next claim a pending entry; `None` if never, or if it has no
+    /// CLAIM option.
     pub fn next_claim_ms(&self, op: &OpRef<'_>, now_ms: u64) -> Option<u64> {
         foresee(op, || self.first_claim_ms(op, now_ms))
     }
@@ -72,7 +72,8 @@ impl Engine {
         request.streams().filter_map(due).min()
     }
 
-    /// XREAD with the last ids that there are now in the place of each `$`, encoded; None if it has none.
+    /// Re-encodes XREAD with each `$` resolved to the stream's current last ID. None if there is no
+    /// `$`.
     pub fn with_last_ids(&self, op: &OpRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
         foresee(op, || self.encode_last_ids(op, now_ms))
     }
@@ -108,7 +109,7 @@ impl Engine {
     }
 }
 
-/// When the first of the entries that are pending for a group, and are there still, has been so for `idle_ms`.
+/// Returns when the group's oldest undeleted pending entry will have been idle for `idle_ms`.
 fn claim_due(stream: &Stream<'_>, group: &Group, idle_ms: u64) -> Option<u64> {
     let (groups, mut first_ms) = (stream.groups()?, None);
     let walked = groups.each_pending(group.number, StreamId::MIN, &mut |(id, pending)| {
@@ -118,7 +119,7 @@ fn claim_due(stream: &Stream<'_>, group: &Group, idle_ms: u64) -> Option<u64> {
         }
         Ok(true)
     });
-    // Damage is told by the command itself.
+    // The command reports any corruption.
     walked.ok().and(first_ms).map(|first_ms| first_ms.saturating_add(idle_ms))
 }
 

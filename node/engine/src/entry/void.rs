@@ -1,5 +1,5 @@
-//! Operations that are agreed on and are not executed, since no replica could. A later entry of the log says so,
-//! and every replica skips them, in replays too.
+//! Aborted operations: committed, but no replica could apply them. A later log entry records the
+//! abort, and every replica skips them, also on replay.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -10,12 +10,12 @@ use cairn_protocol::resp::Argv;
 use crate::base::version::FOURTH_ENGINE;
 use crate::entry::engine::Engine;
 
-/// The place of an operation in the log.
+/// An operation's position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Its entry.
     pub entry: LogIndex,
-    /// The operations before it there, staged ones included. A transaction counts as one.
+    /// Index within the entry, including staged operations. A transaction counts as one.
     pub op: u32,
 }
 
@@ -26,7 +26,7 @@ impl Position {
         [&self.entry.0.to_le_bytes()[..], &self.op.to_le_bytes()].concat()
     }
 
-    /// Reads them back.
+    /// Decodes the twelve-byte form.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Position> {
         let (entry, op) = bytes.split_first_chunk()?;
@@ -41,19 +41,19 @@ impl std::fmt::Display for Position {
     }
 }
 
-/// Why an operation is void.
+/// Why an operation was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoidCause {
     /// It panics.
     Panic = 1,
-    /// It needs more room than a pool may ever take.
+    /// It exceeds the pool's maximum capacity.
     NoRoom = 2,
-    /// An operator has given it up.
+    /// An operator aborted it.
     Operator = 3,
 }
 
 impl VoidCause {
-    /// The reply of the operation's client.
+    /// Returns the error for the operation's client.
     #[must_use]
     pub fn reply(self) -> WireError {
         WireError::Static(match self {
@@ -72,16 +72,17 @@ impl VoidCause {
 /// An operation that no replica executes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Void {
-    /// Which one.
+    /// The operation's position.
     pub at: Position,
-    /// Why.
+    /// The reason for the abort.
     pub cause: VoidCause,
-    /// The later transactions of its entry are void too: they may be scripts that saw its writes on trial.
+    /// Also aborts the entry's later transactions, which may be scripts whose dry runs saw its
+    /// writes.
     pub takes_transactions: bool,
 }
 
 impl Void {
-    /// The entry that says so, and nothing else. It leaves the shard's clock where it is.
+    /// Encodes an entry containing only this abort. It does not advance the shard's clock.
     #[must_use]
     pub fn entry(&self, seed: u64) -> Vec<u8> {
         let mut entry = Vec::new();
@@ -94,7 +95,7 @@ impl Void {
         entry
     }
 
-    /// The void that an entry declares; None for any other entry.
+    /// Returns the abort that an entry records, if any.
     #[must_use]
     pub fn of_entry(payload: &[u8]) -> Option<Void> {
         Void::of(&EntryRef::decode(payload).ok()?.ops().next()?.ok()?)
@@ -115,26 +116,26 @@ impl Void {
         Some(Void { at, cause, takes_transactions: takes_transactions != 0 })
     }
 
-    /// Whether the transaction or script at `at` may have seen writes that are not done.
+    /// Whether the transaction or script at `at` may have seen the aborted writes.
     pub(crate) fn spoils(&self, at: Position) -> bool {
         self.takes_transactions && self.at.entry == at.entry && self.at.op < at.op
     }
 }
 
 impl Engine {
-    /// Has an operation skipped that is still to come; `logged_at` is the entry that declares it void. No epoch
-    /// may end between the two, for a pool does not show what was skipped.
+    /// Marks an upcoming operation as aborted by the entry `logged_at`. No epoch may end between
+    /// the two, because the pool does not record skipped operations.
     pub fn learn_void(&mut self, void: Void, logged_at: LogIndex) {
         self.voids.push((void, logged_at));
     }
 
-    /// Whether that operation is known to be void.
+    /// Whether the operation at `at` is known to be aborted.
     #[must_use]
     pub fn is_void(&self, at: Position) -> bool {
         self.voids.iter().any(|(void, _)| void.at == at)
     }
 
-    /// Whether an operation is known to be void whose declaration has yet to be applied.
+    /// Whether the entry recording a known abort has yet to be applied.
     #[must_use]
     pub fn awaits_void(&self) -> bool {
         self.voids.iter().any(|(_, logged_at)| *logged_at > self.store.applied().1)

@@ -1,5 +1,5 @@
-//! The parsed indexes of the databases that are in use. The pool alone says which indexes there are: no result depends
-//! on what is kept here. The verbs of `keyspace` that change definitions, or whole databases, say so.
+//! A cache of parsed index definitions. The pool is authoritative: no result depends on the cache.
+//! The `keyspace` methods that change definitions or whole databases invalidate it.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -9,16 +9,17 @@ use parking_lot::Mutex;
 
 use super::set::IndexSet;
 
-/// The memory for the indexes of the databases from 16 on, of which there may be millions. One database may take more.
+/// Cache budget for databases 16 and up, of which there may be millions. A single database may
+/// exceed it.
 const HEAP_BYTES_MAX: usize = 32 << 20;
-/// About the bytes that a database takes here beside its indexes.
+/// Approximate overhead per cached database.
 const DATABASE_BYTES: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct IndexCache {
     classic: [OnceLock<IndexSet>; Db::CLASSIC as usize],
     others: Mutex<Others>,
-    /// The trial that is under way has changed definitions.
+    /// The current speculative execution has changed definitions.
     is_tried: bool,
 }
 
@@ -37,7 +38,8 @@ impl Others {
 
     fn put(&mut self, db: Db, set: IndexSet) -> &IndexSet {
         self.heap_bytes += set.heap_bytes() + DATABASE_BYTES;
-        // Neighbours make room. A fixed end of the map would never keep the databases that lie there.
+        // Evict neighbours. Evicting from a fixed end would keep that end's databases from staying
+        // cached.
         while self.heap_bytes > HEAP_BYTES_MAX
             && let Some((&other, _)) = self.sets.range(db..).chain(&self.sets).next()
         {
@@ -59,12 +61,12 @@ impl IndexCache {
         self.classic.get(usize::try_from(db.0).ok()?)
     }
 
-    /// What `look` makes of the indexes of a database, which are read if they are not known.
+    /// Calls `look` with a database's indexes, loading them on a miss.
     pub(crate) fn with<T>(&self, view: &View<'_>, db: Db, look: impl FnOnce(&IndexSet) -> T) -> T {
         if let Some(cell) = self.cell(db) {
             return look(cell.get_or_init(|| IndexSet::read(view, db)));
         }
-        // The sum of derived data leaves out snapshots and bases.
+        // The derived bytes total excludes snapshots and merge bases.
         let has_none = db.member() < Db::CLASSIC && view.totals().derived_bytes == 0;
         if has_none || !db.is_in_table() || view.is_empty(db.derived()) {
             return look(&IndexSet::default());
@@ -76,7 +78,7 @@ impl IndexCache {
         }
     }
 
-    /// The same only if they are known.
+    /// Calls `look` with a database's indexes only if they are cached.
     pub(crate) fn peek<T>(&self, db: Db, look: impl FnOnce(&IndexSet) -> T) -> Option<T> {
         match self.cell(db) {
             Some(cell) => cell.get().map(look),
@@ -92,7 +94,7 @@ impl IndexCache {
         }
     }
 
-    /// To be called when these names of a database have changed their meaning, or an index of such a name is full.
+    /// Reloads these index or alias names. Call when one is redefined or finishes backfilling.
     pub(crate) fn refresh<N: AsRef<[u8]>>(&mut self, store: &Store, db: Db, names: &[N]) {
         let view = store.view().knowing(db);
         let mut set = self.take(store, db).unwrap_or_else(|| IndexSet::read(&view, db));
@@ -104,30 +106,30 @@ impl IndexCache {
         }
     }
 
-    /// To be called when a database is emptied, or gets what another has.
+    /// Invalidates a database. Call when it is flushed or replaced.
     pub(crate) fn forget(&mut self, store: &Store, db: Db) {
         self.take(store, db);
     }
 
-    /// The same for all databases.
+    /// Invalidates all databases.
     pub(crate) fn forget_all(&mut self, store: &Store) {
         let is_tried = store.is_on_trial();
         *self = IndexCache { is_tried, ..IndexCache::default() };
     }
 
-    /// Whether the trial that is under way has changed definitions.
+    /// Whether the current speculative execution has changed definitions.
     pub(crate) fn is_tried(&self) -> bool {
         self.is_tried
     }
 
-    /// To be called when a trial's changes are hidden, shown again, or taken back.
+    /// Call when speculative changes are hidden, restored or rolled back.
     pub(crate) fn forget_tried(&mut self) {
         if self.is_tried {
             *self = IndexCache { is_tried: true, ..IndexCache::default() };
         }
     }
 
-    /// To be called when a trial is over.
+    /// Call when speculative execution ends.
     pub(crate) fn end_trial(&mut self) {
         self.forget_tried();
         self.is_tried = false;

@@ -1,11 +1,11 @@
-//! Where the indexes of a database are kept: in the hidden one beside it, so that they follow whatever happens to the
-//! keys.
+//! The index catalogue. It is stored in each database's hidden companion, so that whole-database
+//! operations cover it too.
 //!
 //! | record | holds |
 //! |---|---|
-//! | `d` and a name | the definition of the index |
+//! | `d` and a name | the index definition |
 //! | `e` and a name | its [elements](super::postings) |
-//! | `a` and an alias | the name that it stands for |
+//! | `a` and an alias | the target index's name |
 
 use std::collections::BTreeMap;
 
@@ -62,10 +62,10 @@ fn unknown(name: &[u8]) -> Failure {
     Cause::NoIndex.error(format!("Unknown index name, no such index: '{name}'")).into()
 }
 
-/// The name of the index that is meant: its own, or an alias.
+/// Resolves an index name or alias to the index name.
 ///
 /// # Errors
-/// There is none.
+/// No such index exists.
 pub(crate) fn resolve(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8>> {
     if has_index(view, db, name)? {
         return Ok(name.to_vec());
@@ -78,20 +78,20 @@ pub(crate) fn has_index(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<bool> {
     Ok(text(view, db, DEFINITION, name)?.is_some())
 }
 
-/// The index that an alias stands for.
+/// Returns an alias's target index.
 pub(crate) fn of_alias(view: &View<'_>, db: Db, alias: &[u8]) -> Outcome<Option<Vec<u8>>> {
     text(view, db, ALIAS, alias)
 }
 
-/// The definition of an index as it is kept.
+/// Returns an index's encoded definition.
 pub(crate) fn definition(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Vec<u8>> {
     text(view, db, DEFINITION, name)?.ok_or_else(|| unknown(name))
 }
 
-/// An index by its name or an alias, with its elements.
+/// Loads an index and its elements by name or alias.
 ///
 /// # Errors
-/// There is none, or it cannot be read.
+/// The index is missing or unreadable.
 pub(crate) fn find<'a>(view: &View<'a>, db: Db, name: &[u8]) -> Outcome<(Index, Tree<'a>)> {
     let name = resolve(view, db, name)?;
     let kept = definition(view, db, &name)?;
@@ -136,7 +136,7 @@ pub(crate) fn indexes(view: &View<'_>, db: Db) -> cairn_store::Result<Vec<Vec<u8
     names(view, db, DEFINITION)
 }
 
-/// All aliases of a database, each with the index that it stands for.
+/// Returns a database's aliases with their target indexes.
 pub(crate) fn all_aliases(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8>, Vec<u8>>> {
     let mut all = BTreeMap::new();
     for alias in names(view, db, ALIAS)? {
@@ -151,18 +151,18 @@ pub(crate) fn aliases(view: &View<'_>, db: Db, index: &[u8]) -> Outcome<Vec<Vec<
     Ok(own.map(|(alias, _)| alias).collect())
 }
 
-/// The state of an index, whose definition is not read for that.
+/// Returns an index's state without parsing its definition.
 pub(crate) fn state(view: &View<'_>, db: Db, index: &[u8]) -> cairn_store::Result<Option<State>> {
     let tree = elements(view, db, index)?.and_then(|record| view.tree(&record));
     tree.map(|tree| State::of(&tree)).transpose()
 }
 
-/// The words of the FT.CREATE that makes an index with a definition that was kept.
+/// Returns the FT.CREATE arguments for an encoded definition.
 pub(crate) fn creation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
     [&b"FT.CREATE"[..], name].into_iter().chain(words(kept).unwrap_or_default()).collect()
 }
 
-/// The same for another shard, where the index is to read text as it does here.
+/// Returns the arguments that recreate the index on another shard with the same tokenizer version.
 pub(crate) fn recreation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
     let mut words = creation(name, kept);
     let is_ascii = text_version(kept) == Some(TextVersion::Ascii);
@@ -170,7 +170,7 @@ pub(crate) fn recreation<'a>(name: &'a [u8], kept: &'a [u8]) -> Vec<&'a [u8]> {
     words
 }
 
-/// Keeps an index that has no elements yet.
+/// Creates an empty index.
 pub(crate) fn create(
     store: &mut Store,
     db: Db,
@@ -188,7 +188,7 @@ pub(crate) fn create(
     })
 }
 
-/// Gives an index another definition.
+/// Stores an index's definition.
 pub(crate) fn put_definition(
     store: &mut Store,
     db: Db,
@@ -199,7 +199,7 @@ pub(crate) fn put_definition(
     store.put(db.derived(), &store.key(&record), TEXT, definition)
 }
 
-/// Removes an index with its aliases. Its elements are freed piece by piece, as those of any large value are.
+/// Removes an index and its aliases. Its elements are freed incrementally, like any large value.
 pub(crate) fn remove(
     store: &mut Store,
     db: Db,
@@ -214,7 +214,7 @@ pub(crate) fn remove(
     Ok(())
 }
 
-/// Has an alias stand for an index, or for none.
+/// Sets or removes an alias.
 pub(crate) fn put_alias(
     store: &mut Store,
     db: Db,

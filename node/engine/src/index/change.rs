@@ -1,5 +1,5 @@
-//! The changes to an index that follow from a changed key. They are gathered before the first is made, since any field
-//! may keep the document out.
+//! Index updates for a changed key. They are collected before any is applied, since any field may
+//! cause the document to be rejected.
 
 use cairn_store::Edit;
 
@@ -9,22 +9,22 @@ use super::runs::Lists;
 use super::vector::approximate::Approximate;
 use super::vector::codes;
 
-/// Those of one document. They take about as much of the heap as of the index.
+/// Pending index updates for one document. They use about as much heap as index space.
 #[derive(Default)]
 pub(crate) struct Change {
     put: Elements,
     gone: Elements,
-    /// How many more elements there are afterwards.
+    /// Net change in the element count.
     more: i64,
-    /// The codes that vector fields have from now on.
+    /// New codes per vector field.
     codes: Vec<(usize, Vec<u8>)>,
     pub(crate) words: i64,
-    /// The bytes of all that is put in.
+    /// Total bytes inserted.
     pub(crate) new_bytes: u64,
 }
 
 impl Change {
-    /// Has the new postings of a field take the place of its old ones. Elements that stay as they are cost nothing.
+    /// Diffs a field's old and new postings, skipping unchanged elements.
     pub(crate) fn replace(&mut self, field: usize, old: Postings, new: Postings) {
         cairn_protocol::fuel::burn(old.len as usize + new.len as usize + 1);
         self.words += i64::from(new.len) - i64::from(old.len);

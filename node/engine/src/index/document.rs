@@ -1,6 +1,6 @@
-//! The parts of a key that an index looks at: the values of its fields, as they stand there.
+//! Extracts raw field values from keys for indexing.
 //!
-//! Hashes and JSON documents differ here and nowhere else.
+//! This is the only place where hashes and JSON documents differ.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,18 +19,19 @@ use crate::query::text::words::TextVersion;
 use crate::values::json::{self, Document, Node, Path};
 use crate::values::members::Members;
 
-/// The name under which a reply has a whole document.
+/// The field name of a whole JSON document in replies.
 const WHOLE: &[u8] = b"$";
 /// Bytes by which the matches of a field may exceed their document: a path can lead to one value a million times.
 const REPEATED_BYTES_MAX: u64 = 1024;
-/// Values of so many bytes are kept once, however many fields have them...
+/// Values of at least this size are stored once, however many fields share them.
 const SHARED_BYTES: usize = 1024;
-/// ... and the other fields have this in place of their number, and then where the values begin.
+/// Replaces the value count of a field with shared values. Their offset follows.
 const SHARED: [u8; 4] = [0xff; 4];
-/// The kind of a first value that names the language of the others. With it a text differs when its language does.
+/// Type tag of a leading value that names the language of the rest, so that a language change
+/// counts as a text change.
 const LANGUAGE: u8 = 5;
 
-/// Where values stand in a key.
+/// The location of a field's values within a key.
 #[derive(Clone, Debug)]
 pub(crate) enum Locator {
     /// In this field of a hash.
@@ -52,8 +53,8 @@ impl Locator {
         }
     }
 
-    /// The place that RETURN or LOAD means: that of a field of the index, or any other. A document has none but paths
-    /// that begin with `$`.
+    /// Resolves a RETURN or LOAD name to an indexed field or any other location. In JSON documents,
+    /// other locations must be paths that start with `$`.
     pub(crate) fn named(definition: &Definition, name: &[u8]) -> Outcome<Option<Locator>> {
         match definition.field(name) {
             Some((_, field)) => Ok(Some(field.place.clone())),
@@ -63,18 +64,18 @@ impl Locator {
     }
 }
 
-/// A value of a field. A hash has one text a field, a document any number of values.
+/// A field value. A hash field has one string; a JSON field may have any number of values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Value<'a> {
     Text(&'a [u8]),
     Number(f64),
     Bool(bool),
-    /// An object, or an array within an array: no field can be that.
+    /// An object or nested array, which no field type accepts.
     Other,
 }
 
-/// The values of a key's fields, in bytes of their own: each field with their number, each value with its kind and
-/// length. Empty where the key has no place in the index.
+/// A key's encoded field values: a count per field, then each value with its type and length. Empty
+/// if the key does not belong in the index.
 pub(crate) type Values = Vec<u8>;
 
 /// Reads the values of all fields of a key.
@@ -149,8 +150,8 @@ fn push_field(
     }
 }
 
-/// Writes the number of a field's values before them. A path that takes too much work stands for a value that no field
-/// can hold, so the document is left out.
+/// Writes a field's values, prefixed by their count. An overly expensive path yields an invalid
+/// value, so that the document is rejected.
 fn push_counted(
     out: &mut Values,
     push_all: impl FnOnce(&mut Values) -> Outcome<u32>,
@@ -175,8 +176,7 @@ fn member(view: &View<'_>, record: &Record<'_>, name: &[u8]) -> Outcome<Option<V
     Ok(hash.get(name)?.map(|value| value.to_vec()).transpose()?)
 }
 
-/// Writes the values at a path, and counts them. An array stands for its elements unless it is a vector, and null for
-/// nothing.
+/// Writes the values at a path and returns their count. Flattens non-vector arrays and skips nulls.
 fn push_matches(
     out: &mut Values,
     document: &Document<'_>,
@@ -217,7 +217,7 @@ fn push_scalar(out: &mut Values, node: &Node<'_>) -> Outcome<bool> {
     Ok(true)
 }
 
-/// An array of numbers as a hash would have it, if it is a vector of this space.
+/// Converts a JSON array to a vector blob, if it is valid for `space`.
 fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
     let (mut numbers, mut blob) = (Vec::new(), Vec::new());
     if node.len() != space.dimensions || !node.floats(&mut numbers)? {
@@ -227,16 +227,16 @@ fn blob(space: Space, node: &Node<'_>) -> Outcome<Option<Vec<u8>>> {
     Ok(numbers.into_iter().all(|number| space.element.push(number, &mut blob)).then_some(blob))
 }
 
-/// The way in which a reply has the values of documents.
+/// How document values are rendered in replies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Style {
     /// A path yields the JSON array of all its matches, as from dialect 3 on.
     pub(crate) lists_matches: bool,
-    /// Numbers stay numbers, to be computed with.
+    /// Keeps numbers numeric, for use in expressions.
     pub(crate) keeps_numbers: bool,
 }
 
-/// The value at a place of a key, as a reply has it.
+/// Loads the value at `place` in reply form.
 pub(crate) fn shown(
     view: &View<'_>,
     record: &Record<'_>,
@@ -282,7 +282,7 @@ fn is_one_scalar(matches: &[Node<'_>]) -> bool {
     matches!(matches, [node] if !matches!(node.kind(), json::Kind::Array | json::Kind::Object))
 }
 
-/// Adds all that a key holds to a row: the fields of a hash, or a whole document. The budget holds them.
+/// Adds all hash fields, or the whole JSON document, to a row and charges them to the budget.
 pub(crate) fn show_all(
     view: &View<'_>,
     record: &Record<'_>,
@@ -333,7 +333,7 @@ fn push_bytes(out: &mut Values, kind: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Goes through the fields that [`values`] has written.
+/// An iterator over the fields encoded by [`values`].
 #[derive(Clone)]
 pub(crate) struct Fields<'a> {
     all: &'a [u8],
@@ -347,7 +347,7 @@ impl<'a> Fields<'a> {
 }
 
 impl<'a> Iterator for Fields<'a> {
-    /// The bytes of a field, by which two can be compared.
+    /// The encoded field, which can be compared bytewise.
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
@@ -364,7 +364,7 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// The values of a field that [`Fields`] has shown.
+/// Iterates over the values of a field from [`Fields`].
 pub(crate) fn each(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
     let mut rest = field.get(4..).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -375,7 +375,7 @@ pub(crate) fn each(field: &[u8]) -> impl Iterator<Item = Value<'_>> {
     .skip(usize::from(field.get(4) == Some(&LANGUAGE)))
 }
 
-/// The language of those values, if their document names one.
+/// Returns an encoded field's language, if its document specifies one.
 pub(crate) fn language(field: &[u8]) -> Option<Language> {
     match take(field.get(4..).filter(|values| values.first() == Some(&LANGUAGE))?)? {
         (Value::Text(name), _) => Language::named(name),
@@ -396,7 +396,7 @@ fn take(bytes: &[u8]) -> Option<(Value<'_>, &[u8])> {
     Some((value, rest))
 }
 
-/// Says of a field that it cannot be what its definition says, for FT.INFO.
+/// Describes a field's type mismatch, for FT.INFO.
 pub(crate) fn mismatch(field: &Field, value: Value<'_>) -> String {
     if let Kind::Vector(space) = field.kind {
         let (name, dimensions, element) =

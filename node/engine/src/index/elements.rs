@@ -1,5 +1,5 @@
-//! An index as it follows the keys that it covers: a document keeps its number while its key lives, and a change touches
-//! only the postings of fields that differ.
+//! Incremental index maintenance. A document keeps its ID for its key's lifetime, and an update
+//! touches only the postings of changed fields.
 
 use cairn_protocol::resp::Argv;
 use cairn_store::{Db, Edit, Record, STREAM_WORDS, Store, Tree, View};
@@ -14,24 +14,24 @@ use super::runs::Lists;
 use super::vector::approximate;
 use crate::index::derived::Derived;
 
-/// About the content of a posting that shares nothing with its neighbours.
+/// Approximate size of a posting that shares nothing with its neighbours.
 const POSTING_BYTES: u64 = 32;
 
-/// The state of an index as a whole, beside its elements.
+/// Index-wide counters and backfill progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
-    /// The number that was given last.
+    /// The last document ID assigned.
     pub(crate) last: u64,
     pub(crate) documents: u64,
-    /// Words of all documents.
+    /// Total word count of all documents.
     pub(crate) words: u64,
-    /// How often a document was left out.
+    /// Number of indexing failures.
     pub(crate) failures: u64,
-    /// Where the search for keys that were there before goes on.
+    /// The backfill scan cursor.
     pub(crate) cursor: u64,
-    /// How many of those were looked at, and one more; 0 once all were.
+    /// Keys scanned by backfill, plus one; 0 once it is complete.
     pub(crate) looked_at: u64,
-    /// Tells this index from an earlier one of its name.
+    /// Distinguishes this index from earlier ones with the same name.
     pub(crate) identity: u64,
 }
 
@@ -41,7 +41,7 @@ impl State {
         Ok(State { last, documents, words, failures, cursor, looked_at, identity })
     }
 
-    /// Whether keys that were there before the index, or before some of its fields, are still being taken in.
+    /// Whether keys that predate the index, or some of its fields, are still being backfilled.
     pub(crate) fn is_filling(self) -> bool {
         self.looked_at != 0
     }
@@ -52,11 +52,11 @@ impl State {
     }
 }
 
-/// The facts that an index keeps about a document.
+/// Per-document index metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) number: Number,
-    /// How many of the definition's fields are indexed of it: FT.ALTER adds some.
+    /// Number of schema fields indexed for this document. FT.ALTER may have added more.
     pub(crate) fields: usize,
     pub(crate) words: u32,
 }
@@ -73,7 +73,7 @@ impl Known {
         name
     }
 
-    /// Reads what is known of a document from its element.
+    /// Decodes the metadata from a document's element.
     pub(crate) fn read(name: &[u8], value: &[u8]) -> Option<Known> {
         let number = Number::from_be_bytes(*name.get(1..)?.first_chunk()?);
         let (&fields, words) = value.split_first()?;
@@ -86,7 +86,7 @@ fn key_name(key: &[u8]) -> Vec<u8> {
     [&[KEY], key].concat()
 }
 
-/// The number of a key, if it is a document of the index.
+/// Returns a key's document ID, if it is indexed.
 pub(crate) fn number_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Option<Number>> {
     if key.len() > KEY_MAX {
         return Ok(None);
@@ -95,7 +95,7 @@ pub(crate) fn number_of(tree: &Tree<'_>, key: &[u8]) -> cairn_store::Result<Opti
     Ok(value.and_then(|value| value.try_into().ok()).map(Number::from_be_bytes))
 }
 
-/// The facts about the document of this number, with its key.
+/// Returns a document's key and metadata.
 pub(crate) fn document<'a>(
     tree: &Tree<'a>,
     number: Number,
@@ -115,7 +115,7 @@ pub(crate) struct Index {
     pub(crate) db: Db,
     pub(crate) name: Vec<u8>,
     pub(crate) definition: Definition,
-    /// The definition as it is kept.
+    /// The encoded definition.
     pub(crate) kept: Vec<u8>,
 }
 
@@ -131,7 +131,7 @@ impl Derived for Index {
         values: [&[u8]; 2],
         most_bytes: u64,
     ) -> cairn_store::Result<u64> {
-        // An index that the operation itself has dropped follows nothing more.
+        // The operation itself may have dropped the index.
         Ok(self.edit(store, |edit| self.follow(edit, key, values, most_bytes))?.unwrap_or(0))
     }
 
@@ -182,7 +182,7 @@ impl Derived for Index {
 }
 
 impl Index {
-    /// Changes the elements of the index; `None` if it has none, since it was dropped.
+    /// Edits the index's elements. Returns `None` if the index was dropped.
     pub(crate) fn edit<T>(
         &self,
         store: &mut Store,
@@ -193,8 +193,8 @@ impl Index {
         store.edit(self.db.derived(), &key, change)
     }
 
-    /// Has the values that a key has now take the place of those that it had. Returns the bytes of the new elements. If
-    /// those exceed `most_bytes`, they are not counted to their end, and the document is left out.
+    /// Reindexes a key from its old to its new values and returns the size of the new elements.
+    /// Beyond `most_bytes`, counting stops and the document is rejected.
     pub(crate) fn follow(
         &self,
         edit: &mut Edit<'_>,
@@ -283,7 +283,7 @@ impl Index {
     }
 }
 
-/// Keeps why a document was left out.
+/// Records why a document was rejected.
 fn note_refusal(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::Result<()> {
     for (at, text) in [(0, reason.as_bytes()), (1, key)] {
         edit.put_named(&[ERROR, at], &text[..text.len().min(900)])?;
@@ -291,7 +291,7 @@ fn note_refusal(edit: &mut Edit<'_>, key: &[u8], reason: &str) -> cairn_store::R
     Ok(())
 }
 
-/// A number that no document has: the next one, and once all were given the next that is free again.
+/// Returns the next unused document ID, wrapping around.
 fn free_number(tree: &Tree<'_>, last: u64) -> cairn_store::Result<Number> {
     let mut number = last as Number;
     loop {

@@ -1,15 +1,16 @@
-//! The lengths of the documents of a packed index, side by side: a score needs that of each match.
+//! Document lengths of a packed index, stored contiguously because scoring needs one per match.
 //!
-//! An element has a u16 for each of 256 numbers, up to the last that a document has: 0 for none, or else one more than
-//! its words. A longer document has the largest u16, and its own element says how long it is.
+//! Each element holds a u16 for each of 256 IDs, up to the last in use: 0 if unused, otherwise the
+//! word count plus one. Longer documents saturate the u16; their own elements have the exact
+//! length.
 
 use cairn_store::{Edit, Result, Tree};
 
 use super::postings::{LENGTHS, Number};
 
-/// The numbers of an element.
+/// Document IDs per element.
 pub(crate) const ROW: Number = 256;
-/// A document with so many words may have more.
+/// Stored lengths saturate at this word count.
 pub(crate) const LONG: u32 = u16::MAX as u32 - 1;
 
 fn name(number: Number) -> [u8; 4] {
@@ -17,7 +18,7 @@ fn name(number: Number) -> [u8; 4] {
     [LENGTHS, a, b, c]
 }
 
-/// Notes the words of a document, or that it is gone.
+/// Sets or clears a document's word count.
 pub(crate) fn set(edit: &mut Edit<'_>, number: Number, words: Option<u32>) -> Result<()> {
     let (name, at) = (name(number), (number % ROW) as usize);
     let mut row = [[0; 2]; ROW as usize];
@@ -38,7 +39,7 @@ pub(crate) struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// The words of a document, up to [`LONG`].
+    /// Returns a document's word count, capped at [`LONG`].
     #[inline]
     pub(crate) fn of(&self, number: Number) -> Option<u32> {
         let length = self.lengths.get(number.wrapping_sub(self.first) as usize)?;
@@ -51,7 +52,7 @@ impl Row<'_> {
     }
 }
 
-/// Shows `visit` the rows from that of a document on, until it says `false`.
+/// Visits rows, starting with the one containing `from`, until `visit` returns `false`.
 pub(crate) fn walk<'a>(
     tree: &Tree<'a>,
     from: Number,

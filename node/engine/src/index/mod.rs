@@ -1,10 +1,10 @@
-//! How an index lies in the pool, and how it follows its keys.
+//! Storage and maintenance of search indexes.
 //!
 //! | step | module |
 //! |---|---|
 //! | An index is defined. | `definition`, `catalogue` |
-//! | A write finds the indexes of its key. | `derived`, `cache`, `set` |
-//! | The values of a key become elements of the index. | `document`, `postings`, `vector`, `change`, `elements` |
+//! | A write finds the indexes that cover its key. | `derived`, `cache`, `set` |
+//! | The key's values become index elements. | `document`, `postings`, `vector`, `change`, `elements` |
 //! | Postings are packed. | `runs`, `lengths` |
 
 pub(crate) mod cache;

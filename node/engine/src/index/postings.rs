@@ -1,29 +1,29 @@
-//! The elements of an index: values under names that stand in order, in the second list of a stream's record.
+//! Index elements: sorted name-value pairs, stored in the second list of a stream record.
 //!
 //! | name | value |
 //! |---|---|
-//! | `k` key | number of the document |
-//! | `d` number, key | how many fields are indexed of it, how many words it has |
-//! | `t` term, 0, field, number | where the term stands in the field |
-//! | `t` term, 0, field, number, part | the same, going on |
-//! | `g` field, tag, 0, number | |
-//! | `n` field, bits of a number, number | |
-//! | `p` field, cell of a place, number | |
-//! | `m` field, number | the document lacks the field |
-//! | `e` and 0 to 1 | why the last document was left out, and its key |
+//! | `k` key | document ID |
+//! | `d` ID, key | indexed field count, word count |
+//! | `t` term, 0, field, ID | the term's positions in the field |
+//! | `t` term, 0, field, ID, part | further positions |
+//! | `g` field, tag, 0, ID | |
+//! | `n` field, bits of a number, ID | |
+//! | `p` field, geo cell, ID | |
+//! | `m` field, ID | the document lacks the field |
+//! | `e` and 0 to 1 | the last indexing error, and its key |
 //!
-//! A packed index has the postings, from `t` to `m`, in [runs](super::runs) instead:
+//! A packed index stores the postings, `t` to `m`, in [runs](super::runs) instead:
 //!
 //! | name | value |
 //! |---|---|
 //! | `s` | its segments |
-//! | `r` run, list, number | a page |
-//! | `o` term, 0, field, number, and perhaps a part | positions that are too many for a block |
-//! | `l` three bytes of a number | the [lengths](super::lengths) of documents |
+//! | `r` run, list, ID | a page |
+//! | `o` term, 0, field, ID, optional part | positions that overflow a block |
+//! | `l` top three bytes of an ID | document [lengths](super::lengths) |
 //!
-//! Vectors have their [codes](super::vector::codes) in the first list.
+//! Vector [codes](super::vector::codes) are in the first list.
 //!
-//! Numbers stand with their first byte first, so that they have the same order as their bytes.
+//! Numbers are big-endian, so that they sort bytewise.
 
 use cairn_protocol::number::parse_f64;
 
@@ -34,7 +34,7 @@ use crate::query::text::terms::Terms;
 use crate::values::geo::Position;
 use crate::values::stream::bytes::push_number;
 
-/// The number of a document.
+/// A document ID.
 pub(crate) type Number = u32;
 
 pub(crate) const KEY: u8 = b'k';
@@ -50,16 +50,16 @@ pub(crate) const RUN: u8 = b'r';
 pub(crate) const APART: u8 = b'o';
 pub(crate) const LENGTHS: u8 = b'l';
 
-/// The longest tag: of a longer one only the beginning counts, here and in queries.
+/// Longer tags are truncated, both when indexing and in queries.
 pub(crate) const TAG_MAX: usize = 4096;
-/// The longest name of a key that is indexed.
+/// Maximum length of an indexed key's name.
 pub(crate) const KEY_MAX: usize = 14_000;
 /// Bytes of positions in one element.
 const PART_BYTES: usize = 900;
-/// Bytes of positions that a block has of one posting.
+/// Maximum size of one posting's positions within a block.
 pub(crate) const POSITIONS_BYTES_MAX: usize = 128;
 
-/// A tag or term as names have it: no 0 in it, which ends it, and in the same order.
+/// Appends a tag or term, escaping the terminator 0 while preserving sort order.
 pub(crate) fn push_word(name: &mut Vec<u8>, word: &[u8]) {
     for &byte in word {
         match byte {
@@ -69,7 +69,7 @@ pub(crate) fn push_word(name: &mut Vec<u8>, word: &[u8]) {
     }
 }
 
-/// The word that [`push_word`] has written.
+/// Reverses the escaping of [`push_word`].
 pub(crate) fn read_word(bytes: &[u8]) -> Vec<u8> {
     let (mut word, mut bytes) = (Vec::with_capacity(bytes.len()), bytes.iter());
     while let Some(&byte) = bytes.next() {
@@ -81,12 +81,12 @@ pub(crate) fn read_word(bytes: &[u8]) -> Vec<u8> {
     word
 }
 
-/// A tag as far as it counts.
+/// Truncates a tag to the indexed length.
 pub(crate) fn cut(tag: &[u8]) -> &[u8] {
     &tag[..tag.len().min(TAG_MAX)]
 }
 
-/// Where the postings of a tag stand.
+/// Returns the name prefix of a tag's postings.
 pub(crate) fn tag_name(field: usize, tag: &[u8]) -> Vec<u8> {
     let mut name = vec![TAG, field as u8];
     push_word(&mut name, cut(tag));
@@ -94,34 +94,34 @@ pub(crate) fn tag_name(field: usize, tag: &[u8]) -> Vec<u8> {
     name
 }
 
-/// Where the postings of a term stand, in any field.
+/// Returns the name prefix of a term's postings in all fields.
 pub(crate) fn term_name(term: &[u8]) -> Vec<u8> {
     let mut name = Vec::with_capacity(term.len() + 16);
     name.push(TERM);
-    // A stem begins with the byte 1, which is not written as two.
+    // A stem begins with the byte 1, which is not escaped.
     name.extend_from_slice(term);
     name.push(0);
     name
 }
 
-/// A number by whose bits numbers stand in order; -0 is 0.
+/// Maps a float to an integer with the same ordering; -0 equals 0.
 pub(crate) fn ordered_bits(value: f64) -> u64 {
     let bits = (value + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// The number that [`ordered_bits`] has written.
+/// The inverse of [`ordered_bits`].
 pub(crate) fn number_of_bits(bits: u64) -> f64 {
     f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
 }
 
-/// Adds the number of a document to a name.
+/// Appends a document ID to a name.
 pub(crate) fn with_number(mut name: Vec<u8>, number: Number) -> Vec<u8> {
     name.extend_from_slice(&number.to_be_bytes());
     name
 }
 
-/// A place as a field of a hash has it: `longitude,latitude`.
+/// Parses `longitude,latitude`.
 pub(crate) fn place(text: &[u8]) -> Option<Position> {
     let at = text.iter().position(|&byte| byte == b',' || byte == b' ')?;
     let (longitude, latitude) = (text[..at].trim_ascii(), text[at + 1..].trim_ascii());
@@ -132,12 +132,12 @@ pub(crate) fn place(text: &[u8]) -> Option<Position> {
 #[derive(Default)]
 pub(crate) struct Elements {
     bytes: Vec<u8>,
-    /// Where each begins, and the lengths of its name and its value.
+    /// Offset, name length and value length of each element.
     spans: Vec<(usize, u16, u16)>,
 }
 
 impl Elements {
-    /// Adds one, whose name has these parts.
+    /// Adds an element whose name is the concatenation of `name`.
     #[inline]
     pub(crate) fn push(&mut self, name: &[&[u8]], value: &[u8]) {
         let begin = self.bytes.len();
@@ -157,7 +157,7 @@ impl Elements {
         self.bytes.len()
     }
 
-    /// Brings the names into order, each once.
+    /// Sorts and deduplicates by name.
     fn sort(&mut self) {
         let name = |&(begin, len, _): &(usize, u16, u16)| &self.bytes[begin..][..len.into()];
         self.spans.sort_unstable_by_key(name);
@@ -172,7 +172,7 @@ pub(crate) struct Postings {
     pub(crate) elements: Elements,
     /// The codes of its vectors.
     pub(crate) codes: Vec<u8>,
-    /// Words, without stop words, each as often as its field's weight says.
+    /// Word count, excluding stop words, multiplied by the field's weight.
     pub(crate) len: u32,
 }
 
@@ -262,7 +262,7 @@ impl Postings {
             (Kind::Numeric, value @ (Value::Number(_) | Value::Text(_))) => {
                 let number_of = match value {
                     Value::Number(number) => Some(number),
-                    // A document's strings are no numbers.
+                    // JSON strings are not parsed as numbers.
                     Value::Text(text) if definition.source == Source::Hash => parse_f64(text),
                     _ => None,
                 };
@@ -294,7 +294,7 @@ impl Postings {
         };
         for &position in positions {
             if value.len() + 5 > PART_BYTES {
-                // The last part has the last positions, if there are more than all parts hold.
+                // If the parts run out, the last one keeps the final positions.
                 if part < u16::MAX {
                     put(part, &value);
                     part += 1;
@@ -307,7 +307,7 @@ impl Postings {
     }
 }
 
-/// Appends positions as differences, seven bits a byte.
+/// Appends positions as delta-encoded varints.
 #[inline]
 pub(crate) fn push_positions(value: &mut Vec<u8>, mut last: u32, positions: &[u32]) {
     for &position in positions {
@@ -315,7 +315,7 @@ pub(crate) fn push_positions(value: &mut Vec<u8>, mut last: u32, positions: &[u3
     }
 }
 
-/// How often a term stands in a part of its positions.
+/// Counts the encoded positions in `value`.
 pub(crate) fn frequency(value: &[u8]) -> u32 {
     value.iter().filter(|&&byte| byte < 0x80).count() as u32
 }
@@ -335,7 +335,8 @@ pub(crate) fn read_positions(value: &[u8], mut last: u32, positions: &mut Vec<u3
     }
 }
 
-/// The list and the document of a posting; `None` for any other name, and for a later part of positions.
+/// Splits a posting's name into list and document ID. `None` for other names, including
+/// continuation parts.
 #[inline]
 pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], Number)> {
     let (list, number) = name.split_last_chunk()?;
@@ -347,7 +348,7 @@ pub(crate) fn split_posting(name: &[u8]) -> Option<(&[u8], Number)> {
     is_posting.then_some((list, Number::from_be_bytes(*number)))
 }
 
-/// The term of a list, or its tag as [`push_word`] has written it; and its field.
+/// Returns a list's term, or its tag as escaped by [`push_word`], and its field.
 #[inline]
 pub(crate) fn word_of(list: &[u8]) -> Option<(&[u8], u8)> {
     match list {
@@ -356,7 +357,7 @@ pub(crate) fn word_of(list: &[u8]) -> Option<(&[u8], u8)> {
     }
 }
 
-/// The first name behind all that begin with this one.
+/// Returns the smallest name greater than all names with this prefix.
 pub(crate) fn behind(prefix: &[u8]) -> Vec<u8> {
     let mut name = prefix.to_vec();
     while name.last() == Some(&0xff) {
@@ -368,7 +369,7 @@ pub(crate) fn behind(prefix: &[u8]) -> Vec<u8> {
     name
 }
 
-/// The count of each occurrence in a text field: a whole number.
+/// Returns the integer weight of one occurrence in a text field.
 pub(crate) fn occurrence(weight: f64) -> u32 {
     weight.clamp(1.0, 1e6) as u32
 }

@@ -10,7 +10,7 @@ use super::catalogue;
 use super::definition::Field;
 use super::elements::{Index, State};
 
-/// About the bytes that an index takes here beside its fields, and those of a prefix.
+/// Approximate heap size of an index, excluding its fields, and of a prefix.
 const INDEX_BYTES: usize = 1024;
 const PREFIX_BYTES: usize = 512;
 
@@ -22,11 +22,11 @@ pub(crate) struct IndexSet {
     by_name: ByName,
     /// By the length of a prefix, and then by the prefix.
     by_prefix: BTreeMap<usize, BTreeMap<Vec<u8>, ByName>>,
-    /// The indexes that wait for keys.
+    /// The indexes that are backfilling.
     filling: BTreeSet<Arc<[u8]>>,
-    /// The index that each alias stands for.
+    /// Each alias's target index.
     aliases: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// About the memory that the indexes take here.
+    /// Approximate heap size of the indexes.
     heap_bytes: usize,
 }
 
@@ -42,7 +42,7 @@ impl IndexSet {
         set
     }
 
-    /// Reads again what one name stands for: an index, an alias, or nothing.
+    /// Reloads one name, which may now be an index, an alias or nothing.
     pub(crate) fn refresh(&mut self, view: &View<'_>, db: Db, name: &[u8]) {
         self.remove(name);
         match catalogue::of_alias(view, db, name) {
@@ -100,7 +100,7 @@ impl IndexSet {
         self.by_name.values()
     }
 
-    /// The indexes whose prefixes a key has, each once, in the order of their names.
+    /// Returns the distinct indexes with a prefix matching `key`, sorted by name.
     pub(crate) fn covering(&self, key: &[u8]) -> Vec<&Arc<Index>> {
         let lengths = self.by_prefix.range(..=key.len());
         let matches = lengths.filter_map(|(len, alike)| alike.get(&key[..*len]));
@@ -110,7 +110,7 @@ impl IndexSet {
         found
     }
 
-    /// The indexes that wait for keys, in the order of their names.
+    /// Returns the backfilling indexes, sorted by name.
     pub(crate) fn filling(&self) -> impl Iterator<Item = &Arc<Index>> {
         self.filling.iter().filter_map(|name| self.by_name.get(name))
     }

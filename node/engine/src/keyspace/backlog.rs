@@ -1,8 +1,8 @@
-//! Keys that were there before an index, or before some of its fields: they become documents in slices, which the leader
-//! chooses and proposes while clients go on.
+//! Index backfill. Keys that predate an index, or some of its fields, are indexed in batches that
+//! the leader proposes while serving clients.
 //!
-//! The database may have become another by the time that a slice is applied: by FT.ALTER, a rollback, ADOPT or SWAPDB.
-//! So a slice only names keys. How far the index has come is found by a walk of its own when the slice is applied.
+//! FT.ALTER, a rollback, ADOPT or SWAPDB may change the database before a batch is applied. So a
+//! batch only names keys, and a separate scan at apply time determines the progress.
 
 use std::collections::BTreeSet;
 
@@ -18,16 +18,18 @@ use crate::index::elements::{Index, State, document, number_of};
 use crate::keyspace::WriteContext;
 use crate::keyspace::admission::Gauge;
 
-/// Keys that one slice looks at, whether the index covers them or not.
+/// Maximum keys scanned per batch, whether or not the index covers them.
 pub(crate) const SEEN_MAX: u64 = 5000;
-/// ... and bytes that they count as, but for the last.
+/// Maximum size of a batch's records, excluding the last.
 pub(crate) const BYTES_MAX: u64 = 256 << 10;
-/// A slice ends once it has added so much to its index. No document is left out that adds no more.
+/// A batch ends once it has added this much to the index. Documents up to this size are never
+/// rejected.
 pub(crate) const TAKEN_BYTES: u64 = 1 << 20;
-/// No limit refuses a slice, so one document may add only this part of the shard's limit. The pool can grow by as much.
+/// Backfill bypasses admission, so one document may add at most the shard's limit divided by this.
+/// The pool can grow by that much.
 const DOCUMENT_PART: u64 = 4;
 
-/// Whether an index of the database waits for keys.
+/// Whether an index in `db` needs backfill.
 pub(crate) fn waits(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
     // Taking a snapshot must not parse all definitions.
     cache.peek(db, |set| set.filling().next().is_some()).unwrap_or_else(|| {
@@ -38,19 +40,20 @@ pub(crate) fn waits(cache: &IndexCache, view: &View<'_>, db: Db) -> bool {
     })
 }
 
-/// Whether the memory limits let an index of the database take in more keys. Each may be passed by its margin.
+/// Whether the memory limits, each plus its margin, allow more backfill in `db`.
 pub(crate) fn has_room(store: &Store, db: Db) -> bool {
     let family = Gauge::of_family(store, db).ok().flatten();
-    // A family does not count its snapshots, whose indexes grow all the same.
+    // A family's usage excludes snapshots, but their indexes still grow.
     family.is_none_or(|family| store.view().content_bytes(db.derived()) <= family.ceiling_bytes())
         && family.into_iter().chain(Gauge::of_shard(store)).all(|gauge| gauge.takes(0, 0))
 }
 
-/// The most that an existing key may add to an index. Nobody can be told `OOM` for it, so a larger one is left out.
+/// Returns the most that an existing key may add to an index. There is no client to receive `OOM`,
+/// so larger documents are skipped.
 pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u64> {
     let family = Gauge::of_family(store, db)?.map(|family| family.ceiling_bytes());
     let shard = Gauge::of_shard(store).map(|shard| shard.ceiling_bytes() / DOCUMENT_PART);
-    // No time limit ends a slice.
+    // Backfill is not subject to the tenant's time limit.
     let tenant = db.is_of_tenant().then_some(TAKEN_BYTES);
     Ok(family
         .into_iter()
@@ -60,22 +63,23 @@ pub(crate) fn document_bytes_max(store: &Store, db: Db) -> cairn_store::Result<u
         .map_or(u64::MAX, |bytes| bytes.max(TAKEN_BYTES)))
 }
 
-/// The cursor at which a walk through a database comes to a key.
+/// Returns the scan cursor of a key.
 pub(crate) fn position(view: &View<'_>, db: Db, name: &[u8]) -> u64 {
     let key = view.key(name);
     let slot = if db.is_flat() { 0 } else { u64::from(key.slot.get()) };
     cursor_at(slot, key.hash)
 }
 
-/// Whether a key is for the slices of an index. A longer name is no document's, and may not fit into an operation.
+/// Whether a key is eligible for backfill. Overlong names cannot be indexed and may not fit in an
+/// operation.
 pub(crate) fn is_for(index: &Index, key: &[u8], record: &Record<'_>) -> bool {
     let definition = &index.definition;
     definition.covers(key) && is_of(definition.source, record) && key.len() as u64 <= BYTES_MAX
 }
 
-/// Walks on from `cursor` up to the first key that the index still waits for, beside those that are `named`. Returns
-/// where the next walk begins, or None at the end, and the keys that were passed. Neither depends on the shape of the
-/// tries, so all replicas agree.
+/// Scans from `cursor` to the first key that still needs indexing and is not in `named`. Returns
+/// the next cursor (None at the end) and the number of keys passed. Neither depends on trie shape,
+/// so all replicas agree.
 fn walk_on(
     view: &View<'_>,
     (index, tree): (&Index, &Tree<'_>),
@@ -93,7 +97,7 @@ fn walk_on(
     view.scan(index.db, cursor, &mut |record| {
         if next.is_none() {
             let key = record.key()?;
-            // The leader's walk goes on to the end of a leaf, and this one must come as far.
+            // The leader's scan runs to the end of a leaf, and this one must reach as far.
             let is_far = seen >= SEEN_MAX + SEEN_MAX / 8;
             if is_far || is_for(index, &key, record) && !named.contains(&*key) && waits_for(&key)? {
                 next = Some(position(view, index.db, &key));

@@ -1,31 +1,31 @@
-//! How many keys exist at a given time: those that are stored, but for those whose time has passed and
-//! that nobody has reclaimed yet. Those are counted one by one.
+//! Live key counts: stored keys minus expired keys not yet reclaimed, which are counted one by one.
 
 use cairn_store::{Db, View};
 
-/// Deadlines that the mean is taken of.
+/// Sample size for the average TTL.
 const SAMPLES: u64 = 256;
-/// Expired keys that a quick census counts: about a millisecond.
+/// Maximum expired keys visited by a quick count, about a millisecond.
 const DUE_MAX: u64 = 2000;
 
-/// Keys of a database.
+/// A database's key counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Census {
-    /// All that exist.
+    /// Live keys.
     pub keys: u64,
-    /// Those of them with a deadline.
+    /// Live keys with a TTL.
     pub expires: u64,
-    /// More keys have expired than were looked at, and the others still count.
+    /// The scan limit was reached, so the counts include some expired keys.
     pub(crate) is_rough: bool,
 }
 
 impl Census {
-    /// Of `db` at `now_ms`, in a bounded time. An expired key counts if damage hides it.
+    /// Counts the keys of `db` at `now_ms` in bounded time. Expired keys hidden by corruption count
+    /// as live.
     pub fn of(view: &View<'_>, db: Db, now_ms: u64) -> Census {
         Census::within(view, db, now_ms, DUE_MAX)
     }
 
-    /// The same, looking at so many expired keys at most.
+    /// Counts keys, visiting at most the given number of expired ones.
     pub(crate) fn within(view: &View<'_>, db: Db, now_ms: u64, due_max: u64) -> Census {
         let mut due = 0;
         let search = view.unlisted((db, 0), now_ms, &mut |found| {
@@ -37,7 +37,7 @@ impl Census {
         Census { keys, expires, is_rough: search.is_break() }
     }
 
-    /// Milliseconds that the keys with a deadline have left on average, as some of them say.
+    /// Estimates the average remaining TTL by sampling keys that have one.
     pub fn mean_ttl_ms(view: &View<'_>, db: Db, now_ms: u64) -> u64 {
         let (all, listed) = (view.expires(db).max(1), view.listed(db, u64::MAX).unwrap_or(0));
         let samples = (SAMPLES.saturating_mul(listed) / all).min(listed).min(SAMPLES);
@@ -45,7 +45,7 @@ impl Census {
             (0..samples).map(|sample| listed.saturating_mul(2 * sample + 1) / (2 * samples));
         let mut deadlines =
             Vec::from_iter(ranks.filter_map(|rank| Some(view.deadline(db, rank).ok()??.ms())));
-        // The first keys by hash are as good as any.
+        // Hash order gives an unbiased sample.
         let _ = view.unlisted((db, 0), u64::MAX, &mut |found| {
             deadlines.extend(found.ok().and_then(|record| record.deadline_ms()));
             deadlines.len() < SAMPLES as usize

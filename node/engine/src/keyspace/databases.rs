@@ -1,4 +1,4 @@
-//! Changing databases as a whole, and telling those who listen to their keys.
+//! Whole-database operations and their notifications.
 
 use cairn_protocol::{WireError, database};
 use cairn_store::{Db, Facts, Role};
@@ -11,10 +11,10 @@ use crate::keyspace::rules::{check_writable, renew};
 use crate::keyspace::tenants::has_tenants;
 
 impl WriteContext<'_> {
-    /// The database that an argument names.
+    /// Parses a database argument.
     pub(crate) fn database(&self, text: &[u8]) -> Outcome<Db> {
         let db = database::parse(text, Db::CLASSIC)?;
-        // An older build has refused the operations of older entries, and a replay must do the same.
+        // Older builds rejected these numbers, so replaying older entries must too.
         if database::is_newer(db) && self.version < database::ENGINE_VERSION
             || database::is_allocated(db) && self.version < database::NAMES_VERSION
         {
@@ -23,19 +23,19 @@ impl WriteContext<'_> {
         Ok(Db(db))
     }
 
-    /// The same for one that is to be changed.
+    /// Parses a database argument and checks that the database is writable.
     pub(crate) fn database_to_write(&self, text: &[u8]) -> Outcome<Db> {
         let db = self.database(text)?;
         check_writable(&self.store.view(), db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
     }
 
-    /// The facts in a database's root block; those of a new one where there is none.
+    /// Returns the metadata in a database's root block, or defaults if it has none.
     pub(crate) fn facts(&self, db: Db) -> Outcome<Facts> {
         let new = || Facts { used_ms: self.now_ms, ..Facts::default() };
         Ok(self.store.view().facts(db)?.unwrap_or_else(new))
     }
 
-    /// Has it say this.
+    /// Stores a database's metadata and reschedules its maintenance.
     pub(crate) fn put_facts(&mut self, db: Db, facts: &Facts) -> Outcome {
         self.room.forget();
         self.effects.changed += 1;
@@ -43,22 +43,22 @@ impl WriteContext<'_> {
         Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
-    /// Removes a database that has no keys, no rules and no relatives.
+    /// Removes a database if it has no keys, rules or other family members.
     pub(crate) fn tidy(&mut self, db: Db) -> Outcome {
         Ok(self.store.inner.tidy(db)?)
     }
 
-    /// Notes that a database was read.
+    /// Records a read access to a database.
     pub(crate) fn note_use(&mut self, db: Db) -> Outcome {
         Ok(self.store.inner.note_use(db, self.now_ms).map(drop)?)
     }
 
-    /// Has a database be due when its leader next has something to do for it.
+    /// Schedules a database's next maintenance.
     pub(crate) fn renew(&mut self, db: Db) -> Outcome {
         Ok(renew(self.store.inner, &self.store.derived.indexes, db)?)
     }
 
-    /// The same once the leader has seen to it.
+    /// Reschedules a database after the leader has performed its maintenance.
     pub(crate) fn renew_tended(&mut self, db: Db) -> Outcome {
         if self.facts(db)?.rules.schedule.seconds > 0 {
             self.store.inner.set_due(db, None)?;
@@ -66,7 +66,8 @@ impl WriteContext<'_> {
         self.renew(db)
     }
 
-    /// Remembers beyond its end that a database's family has given the numbers below `next`.
+    /// Records that a family has assigned the member numbers below `next`. The record outlives the
+    /// family.
     pub(crate) fn note_numbers(&mut self, db: Db, next: u64) -> Outcome {
         if self.version < FOURTH_ENGINE || next == 0 {
             return Ok(());
@@ -75,7 +76,7 @@ impl WriteContext<'_> {
         if numbers.note(db, next) { self.put_numbers(&numbers) } else { Ok(()) }
     }
 
-    /// Writes a record of such numbers.
+    /// Stores a member number record.
     pub(crate) fn put_numbers(&mut self, numbers: &MemberNumbers) -> Outcome {
         let Some(name) = numbers.name() else { return Ok(()) };
         let key = self.store.key(&name);
@@ -83,7 +84,7 @@ impl WriteContext<'_> {
         Ok(self.store.put_record(&key, RECORD, &numbers.encode())?)
     }
 
-    /// To be asked before anything is changed for a [fork](Self::fork).
+    /// Checks that a [fork](Self::fork) is allowed. Call before making any change.
     pub(crate) fn may_fork(&self) -> Outcome {
         if self.store.is_on_trial() {
             return Err(Failure::reply(
@@ -93,14 +94,15 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Has `to` begin anew with all that `from` has.
+    /// Replaces `to` with a copy-on-write fork of `from`.
     pub(crate) fn fork(&mut self, from: Db, to: Db) -> Outcome {
         self.may_fork()?;
         self.watches.touch_all(self.store.view(), self.now_ms, to, Some(from))?;
         self.fork_unseen(from, to)
     }
 
-    /// The same outside a trial, for a database that no client has read: a new one, or a base.
+    /// Forks without notifications, into a new database or a merge base. Not allowed during
+    /// speculative execution.
     pub(crate) fn fork_unseen(&mut self, from: Db, to: Db) -> Outcome {
         self.room.forget();
         self.effects.changed += 1;
@@ -109,7 +111,8 @@ impl WriteContext<'_> {
         self.renew(to)
     }
 
-    /// Takes note that `origin` has all changes of `branch`. Nothing happens unless the branch merges into it.
+    /// Advances the merge base once `origin` has all changes of `branch`. No-op unless it is the
+    /// branch's merge target.
     pub(crate) fn renew_base(&mut self, branch: Db, origin: Db) -> Outcome {
         let base =
             self.store.view().base_of(branch)?.filter(|(_, it)| it.origin == origin.member());
@@ -118,7 +121,8 @@ impl WriteContext<'_> {
         self.fork_unseen(branch, base)
     }
 
-    /// Deletes a database with its snapshots; the first of a family, with all its relatives.
+    /// Deletes a database and its snapshots. Deleting a family's first database deletes the whole
+    /// family.
     pub(crate) fn forget(&mut self, db: Db) -> Outcome {
         self.forget_relatives(db, None)?;
         self.forget_one(db)
@@ -133,8 +137,9 @@ impl WriteContext<'_> {
         relatives.map(|(other, _)| other).try_for_each(|db| self.forget_one(db))
     }
 
-    /// As [`forget`](Self::forget), but a home or a family with a memory limit keeps its rules, and a tenant its
-    /// scripts too. No user must shed them by forgetting the database, or by staying away.
+    /// Like [`forget`](Self::forget), but a home or a family with a memory limit keeps its rules,
+    /// and a tenant its scripts too. Users must not escape the rules by deleting the database or
+    /// letting it expire.
     pub(crate) fn forget_but_rules(&mut self, db: Db, is_home: bool) -> Outcome {
         let Facts { rules, next_member, .. } = self.facts(db)?;
         if db.member() == 0 && db.is_of_tenant() {
@@ -151,14 +156,14 @@ impl WriteContext<'_> {
         self.put_facts(db, &Facts { rules, next_member, used_ms: self.now_ms, ..Facts::default() })
     }
 
-    /// Has a database be due at that time, or never.
+    /// Sets or clears a database's next maintenance time.
     pub(crate) fn set_due(&mut self, db: Db, due_ms: Option<u64>) -> Outcome {
         Ok(self.store.inner.set_due(db, due_ms)?)
     }
 
-    /// Deletes one database alone, and a branch with its base.
+    /// Deletes a single database, and its merge base if it is a branch.
     pub(crate) fn forget_one(&mut self, db: Db) -> Outcome {
-        // Only the root block knows of numbers that were given before the switch to engine version 4.
+        // Numbers assigned before engine version 4 are recorded only in the root block.
         self.note_numbers(db, self.facts(db.family())?.next_member)?;
         self.room.forget();
         self.effects.changed += 1;
@@ -170,7 +175,7 @@ impl WriteContext<'_> {
         Ok(self.store.inner.forget_db(db)?)
     }
 
-    /// Deletes all keys of all databases, and all that has a root block. Tenants stay.
+    /// Deletes all keys and all databases with a root block. Tenants themselves are kept.
     pub(crate) fn clear_all(&mut self) -> Outcome {
         let view = self.store.view();
         if view.database_from(0)?.is_none() {

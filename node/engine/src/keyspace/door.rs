@@ -1,7 +1,7 @@
-//! The one door through which users' keys are changed: a few verbs, and whoever is to know of a change is told by them.
+//! The write primitives through which all changes to user keys pass.
 //!
-//! What is [derived](super::following) from a key is asked before its first change; listeners (WATCH, events, clients
-//! that wait or cache) are told behind it.
+//! They capture a key's [derived](super::following) data before its first change, and notify
+//! observers (WATCH, events, blocked and tracking clients) afterwards.
 
 use std::ops::Deref;
 
@@ -15,14 +15,15 @@ use crate::index::derived::AllDerived;
 use crate::observe::events::Named;
 use crate::observe::recency::in_db;
 
-/// The store, as handlers have it: to look at.
+/// Wraps the store so that handlers can read it directly but write only through the keyspace's
+/// methods.
 pub(crate) struct Door<'a> {
     pub(super) inner: &'a mut Store,
     pub(super) derived: &'a mut AllDerived,
     pub(super) followed: Followed,
 }
 
-/// The engine version from which on small hashes keep the order of their fields in trees, too.
+/// The first engine version in which small hashes preserve field order in tree form too.
 const ORDERED_FIELDS: u16 = 3;
 
 #[inline]
@@ -54,19 +55,20 @@ impl Door<'_> {
         self.inner.unlist(db, key)
     }
 
-    /// Deletes the keys of a slot, which another shard has now: for clients they are where they were.
+    /// Deletes the keys of a slot that has migrated away, without notifying clients.
     pub(crate) fn drop_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
         self.unfollow_slot(db, slot)?;
         self.inner.drop_slot(db, slot)
     }
 
-    /// The same of a database.
+    /// Deletes a database's keys without notifying clients.
     pub(crate) fn drop_db(&mut self, db: Db) -> cairn_store::Result<()> {
         self.forget_indexes(db);
         self.inner.drop_db(db)
     }
 
-    /// The same of a database with a root block. Database 0 keeps its keys, which go slot by slot.
+    /// Deletes a database with a root block without notifying clients. Database 0 keeps its keys,
+    /// which are dropped by slot.
     pub(crate) fn forget_db(&mut self, db: Db) -> cairn_store::Result<()> {
         match db {
             Db(0) => self.inner.put_facts(db, &cairn_store::Facts::default()),
@@ -79,7 +81,7 @@ impl Door<'_> {
 }
 
 impl WriteContext<'_> {
-    /// Gives the key this value, whatever it was.
+    /// Sets the key's value, overwriting any existing one.
     #[inline]
     pub(crate) fn put(&mut self, key: &Key<'_>, meta: Meta, value: &[u8]) -> Outcome {
         self.put_again(key, meta, value)?;
@@ -87,14 +89,15 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Puts the value that a key has into another form: nobody is told of that.
+    /// Stores a value without notifications, as when re-encoding it.
     #[inline]
     pub(crate) fn put_again(&mut self, key: &Key<'_>, meta: Meta, value: &[u8]) -> Outcome {
         self.follow(self.db, key)?;
         Ok(self.store.inner.put(self.db, key, meta, value)?)
     }
 
-    /// Makes the key the collection in trees that `fill` fills, whatever it was; left empty, there is no key.
+    /// Replaces the key with a tree-backed collection built by `fill`. An empty result leaves no
+    /// key.
     pub(crate) fn build<T, E: From<StoreError>>(
         &mut self,
         key: &Key<'_>,
@@ -109,8 +112,8 @@ impl WriteContext<'_> {
         Ok(done)
     }
 
-    /// Changes the collection in trees at a key; left empty, it goes. `change` returns its result, and whether there is
-    /// anything to tell.
+    /// Edits a tree-backed collection, deleting the key if it becomes empty. `change` returns its
+    /// result and whether to notify.
     #[inline]
     pub(crate) fn edit<T, E: From<StoreError>>(
         &mut self,
@@ -130,7 +133,7 @@ impl WriteContext<'_> {
         Ok(done)
     }
 
-    /// Writes into the string at a key, which is made where there is none, in one place or several.
+    /// Writes one or more ranges of a string, creating the key if needed.
     #[inline]
     pub(crate) fn edit_string(
         &mut self,
@@ -143,12 +146,12 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Has a string that is there called `raw`, as one is in Redis that was edited though nothing in it
-    /// changed.
+    /// Sets an existing string's encoding to `raw`, as Redis does after an edit that changes no
+    /// bytes.
     pub(crate) fn make_raw(&mut self, key: &Key<'_>) -> Outcome {
         self.store.inner.write_at(self.db, key, Encoding::Raw, 0, &[])?;
-        // To the store it is another value. So it counts, or a script's would not be agreed on, and who
-        // watches the key is told; nobody else is.
+        // The stored value differs, so count a change; otherwise a script's write would not be
+        // replicated. Invalidate watches, but emit no event.
         self.effects.changed += 1;
         if self.watches.is_attended() {
             self.watches.touch(self.db, key.hash);
@@ -156,7 +159,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Has the key take over a system record as its value.
+    /// Moves a system record's value to the key.
     pub(crate) fn adopt(&mut self, record: &Key<'_>, key: &Key<'_>, meta: Meta) -> Outcome {
         self.room.forget();
         self.follow(self.db, key)?;
@@ -165,7 +168,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Copies a key that is there to another place, whatever is there.
+    /// Copies an existing key, overwriting the destination.
     pub(crate) fn copy(&mut self, (db, from): (Db, &Key<'_>), to_db: Db, to: &Key<'_>) -> Outcome {
         self.follow(to_db, to)?;
         if self.watches.is_attended() {
@@ -176,7 +179,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Moves an existing key, replacing what is at its new place.
+    /// Moves an existing key, overwriting the destination.
     pub(crate) fn rename(&mut self, from: &Key<'_>, to_db: Db, to: &Key<'_>) -> Outcome {
         self.room.forget();
         self.follow(self.db, from)?;
@@ -204,13 +207,14 @@ impl WriteContext<'_> {
         Ok(removed)
     }
 
-    /// Deletes a key that the same command makes anew: whoever is told of that need not know of this.
+    /// Deletes a key without notifications, because the same command recreates it.
     pub(super) fn remove_unseen(&mut self, key: &Key<'_>) -> Outcome<bool> {
         self.follow(self.db, key)?;
         Ok(self.store.inner.remove(self.db, key)?)
     }
 
-    /// Deletes a key whose time has passed, or that of all its fields: of so many then.
+    /// Deletes an expired key. `fields` is the field count if it is a hash whose fields have all
+    /// expired.
     pub(crate) fn expire(&mut self, db: Db, key: &Key<'_>, fields: Option<u64>) -> Outcome {
         self.follow(db, key)?;
         self.store.inner.remove(db, key)?;
@@ -227,7 +231,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Removes fields of a hash in trees whose time has passed, so many at most; returns how many went.
+    /// Removes up to `most` expired fields from a tree-backed hash and returns the count.
     pub(crate) fn expire_fields(&mut self, key: &Key<'_>, most: u64) -> Outcome<u64> {
         self.follow(self.db, key)?;
         let now_ms = self.now_ms;
@@ -240,7 +244,7 @@ impl WriteContext<'_> {
         Ok(removed)
     }
 
-    /// Gives an existing key a deadline, or none; one that has passed deletes the key.
+    /// Sets or clears an existing key's expiry time. A past time deletes the key.
     pub(crate) fn set_deadline(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> Outcome {
         if self.is_too_late(deadline_ms) {
             self.remove(key)?;
@@ -281,7 +285,7 @@ impl WriteContext<'_> {
         self.renew(second)
     }
 
-    /// Counts a changed key and its use, and tells who wants to know.
+    /// Counts a change, updates access metadata and notifies observers.
     #[inline]
     fn note_change(&mut self, db: Db, key: &Key<'_>) {
         self.effects.changed += 1;
@@ -298,7 +302,7 @@ impl WriteContext<'_> {
         self.watches.events.note_change(&self.store, named, db, key, is_removed);
     }
 
-    /// Counts fields of a hash that were removed because their time had passed.
+    /// Counts expired hash fields and notifies observers.
     #[cold]
     fn note_expired_fields(&mut self, db: Db, key: &Key<'_>, count: u64) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
@@ -311,7 +315,7 @@ impl WriteContext<'_> {
     }
 }
 
-/// A string that is written into.
+/// A handle for editing a string in place.
 pub(crate) struct StringEdit<'e> {
     store: &'e mut Store,
     db: Db,
@@ -319,7 +323,7 @@ pub(crate) struct StringEdit<'e> {
 }
 
 impl StringEdit<'_> {
-    /// Puts bytes into the place of those from `offset` on.
+    /// Overwrites bytes starting at `offset`.
     #[inline]
     pub(crate) fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Outcome {
         self.store.write_at(self.db, self.key, Encoding::Raw, offset, bytes)?;

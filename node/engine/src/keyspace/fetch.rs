@@ -1,4 +1,4 @@
-//! Fetching what commands will touch, so that the cache misses of several overlap instead of following one another.
+//! Prefetching, so that the cache misses of several commands overlap.
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::command::spec::Begin;
@@ -7,7 +7,7 @@ use cairn_store::{Db, Key, View};
 
 use crate::observe::recency::{Recency, in_db};
 
-/// So many commands, or keys of one, are looked at together.
+/// Number of commands or keys prefetched together.
 pub const WINDOW: usize = 16;
 
 /// Keys to be fetched together; those beyond [`WINDOW`] are left out.
@@ -30,7 +30,7 @@ impl<'k> Extend<(Db, Key<'k>)> for Prefetch<'k> {
 }
 
 impl<'k> Prefetch<'k> {
-    /// Starts fetching what commands on these keys will touch. One key alone would only be touched twice.
+    /// Prefetches the keys. A single key is skipped, since it has nothing to overlap with.
     #[inline]
     pub fn fetch(&self, view: View<'_>, recency: &Recency) {
         if self.len > 1 {
@@ -51,7 +51,7 @@ pub(crate) fn fetch(keys: &[(Db, Key<'_>)], view: View<'_>, recency: &Recency) {
     view.prefetch(keys);
 }
 
-/// The same for up to [`WINDOW`] keys of database 0, each in a shard of its own.
+/// Prefetches up to [`WINDOW`] keys of database 0, each from its own shard.
 pub fn fetch_among<'a>(keys: impl Iterator<Item = (View<'a>, &'a Recency, Key<'a>)>) {
     View::prefetch_among(keys.map(|(view, recency, key)| {
         recency.prefetch(in_db(Db(0), key.hash));
@@ -59,10 +59,10 @@ pub fn fetch_among<'a>(keys: impl Iterator<Item = (View<'a>, &'a Recency, Key<'a
     }));
 }
 
-/// A member that a command is about, and the key of its collection.
+/// A collection's database and key, and the member that a command accesses.
 pub type Member<'a> = (Db, Key<'a>, &'a [u8]);
 
-/// The member that a command is about, if any, where its first key is known.
+/// Returns the member that a command accesses, if any, given its first key.
 #[inline]
 pub fn member_of<'a>(
     spec: &'static Spec,
@@ -73,8 +73,8 @@ pub fn member_of<'a>(
     if position == 0 { None } else { Some((db, key, argv.get(position)?)) }
 }
 
-/// Starts fetching members that several commands in a row are about, of one collection: those of one command
-/// would only be looked for twice.
+/// Prefetches members that consecutive commands access in the same collection. A single member is
+/// skipped, since it has nothing to overlap with.
 pub fn fetch_members<'a>(view: View<'_>, members: impl Iterator<Item = Member<'a>>) {
     let mut members = members.peekable();
     while let Some((db, key, name)) = members.next() {

@@ -1,8 +1,7 @@
-//! How [`Derived`] data follow a write.
+//! Keeps [`Derived`] data in sync with writes.
 //!
-//! Derived data look at a key twice: before the first change that an operation makes to it, when the old value is still
-//! there, and once the operation is done. Keys that stay as they are cost nothing. Without derived data a change costs
-//! one look at a length.
+//! A key is read twice: before an operation first changes it, and after the operation ends.
+//! Unchanged keys cost nothing. Without derived data, a change costs one length check.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,11 +17,11 @@ use crate::index::derived::Derived;
 use crate::keyspace::admission::Gauge;
 use crate::keyspace::backlog::{TAKEN_BYTES, document_bytes_max};
 
-/// The keys that the operation has changed, each with what follows from it and what that was before.
+/// The keys that the operation has changed, each with its derived structures and their old values.
 pub(super) type Followed = BTreeMap<(Db, Vec<u8>), Vec<(Arc<dyn Derived>, Vec<u8>)>>;
 
 impl WriteContext<'_> {
-    /// To be called before a key is changed.
+    /// Captures a key's derived values. Call before changing it.
     #[inline]
     pub(super) fn follow(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
         match self.store.derived.indexes.has_none(db) && self.store.derived.fixed.is_empty() {
@@ -34,7 +33,8 @@ impl WriteContext<'_> {
     #[cold]
     fn look_before(&mut self, db: Db, key: &Key<'_>) -> cairn_store::Result<()> {
         let view = self.store.inner.view();
-        // Before the fourth engine, snapshots were followed only while another database from 16 on had an index.
+        // Before engine version 4, a snapshot's indexes were updated only while some database
+        // numbered 16 or higher had an index.
         if self.version < FOURTH_ENGINE && db.is_in_table() && view.totals().derived_bytes == 0 {
             return Ok(());
         }
@@ -50,8 +50,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// To be called once an operation is done, whatever came of it: what follows from the keys that it has changed
-    /// changes too.
+    /// Updates the derived data of all changed keys. Call after every operation, even a failed one.
     #[inline]
     pub(crate) fn settle(&mut self) -> cairn_store::Result<()> {
         match self.store.followed.is_empty() {
@@ -62,7 +61,7 @@ impl WriteContext<'_> {
 
     #[cold]
     fn look_behind(&mut self) -> cairn_store::Result<()> {
-        // Derived data grow without asking for room.
+        // Derived data grows without reserving space.
         self.room.forget();
         let only_shrinks = self.store.has_fourth_engine() && self.command.spec().shrinks_in_place();
         let mut added_bytes = 0;
@@ -73,7 +72,7 @@ impl WriteContext<'_> {
                 if now != before {
                     let (most_bytes, limit) = match now.is_empty() {
                         true => (u64::MAX, None),
-                        // A part that goes may bring in a key that was left out so far.
+                        // Removing part of a value may make a previously rejected key indexable.
                         false if only_shrinks && derived.lacks(&view, &name) => {
                             (document_bytes_max(&self.store, db)?, None)
                         }
@@ -96,8 +95,8 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// The most that the operation may add to a database's derived data, and the limit that refuses it beyond that.
-    /// Without such a limit the key is left out.
+    /// Returns how much derived data the operation may add, and the limit that rejects it beyond
+    /// that. Without a rejecting limit, the key is left unindexed instead.
     fn bound_of_derived(&self, db: Db) -> cairn_store::Result<(u64, Option<Gauge>)> {
         let may_leave_out = self.store.has_fourth_engine();
         let is_on_trial = self.store.is_on_trial();
@@ -108,7 +107,7 @@ impl WriteContext<'_> {
 }
 
 impl Door<'_> {
-    /// Has what follows from the keys of a slot go, before they do.
+    /// Removes the derived data of a slot's keys, before the keys are dropped.
     pub(super) fn unfollow_slot(&mut self, db: Db, slot: SlotId) -> cairn_store::Result<()> {
         let (mut all, view) = (Vec::new(), self.inner.view());
         if !self.derived.follow_classic(&view) {
@@ -134,12 +133,12 @@ impl Door<'_> {
         Ok(())
     }
 
-    /// To be called when a database is emptied, or gets what another has.
+    /// Call when a database is flushed or replaced.
     pub(super) fn forget_indexes(&mut self, db: Db) {
         self.derived.indexes.forget(self.inner, db);
     }
 
-    /// The same for all databases.
+    /// Invalidates the cached indexes of all databases.
     pub(super) fn forget_all_indexes(&mut self) {
         self.derived.indexes.forget_all(self.inner);
     }
@@ -166,7 +165,7 @@ mod tests {
 
     const RECORD: Meta = Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms: None };
 
-    /// How many keys of each database have which size.
+    /// Test derived data: a histogram of key sizes per database.
     struct Sizes;
 
     const SIZES: &[u8] = b"sizes";
@@ -277,7 +276,7 @@ mod tests {
                 let at = At { now_ms: bench.now_ms(), seed };
                 match draws.below(20) {
                     0 => {
-                        // A script's commands, whose branch is given up.
+                        // A script's dry run, which is rolled back.
                         bench.engine.begin_trial(false);
                         let mut rehearsal = Rehearsal::new(at, ENGINE_VERSION);
                         let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());

@@ -1,4 +1,4 @@
-//! Changing indexes themselves, which are no keys: nobody is told of that.
+//! Direct changes to indexes. Indexes are not keys, so no notifications are sent.
 
 use cairn_store::Store;
 
@@ -6,7 +6,8 @@ use super::WriteContext;
 use crate::base::failure::Outcome;
 
 impl WriteContext<'_> {
-    /// Changes the database's indexes. `names` are the indexes and aliases that come, go, change or become full.
+    /// Changes the database's indexes. `names` lists the indexes and aliases that are created,
+    /// dropped, altered or finish backfilling.
     pub(crate) fn change_indexes<T>(
         &mut self,
         names: &[impl AsRef<[u8]>],

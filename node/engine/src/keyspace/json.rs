@@ -1,4 +1,4 @@
-//! Reading and changing the JSON document at a key, whatever its form.
+//! Reads and updates JSON documents in either representation.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Flags;
@@ -11,9 +11,9 @@ use crate::values::json::{Change, Document, Node, WHOLE_BYTES_MAX, Work};
 /// A change that is ready to be made.
 pub(crate) struct Planned {
     pub(crate) change: Change,
-    /// The key keeps its deadline.
+    /// The key's expiry time, which is preserved.
     deadline_ms: Option<u64>,
-    /// The bytes that the key counts as so far.
+    /// The key's current accounted size.
     held_bytes: u64,
 }
 
@@ -36,14 +36,14 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// How much this reader may look at in a document.
+    /// Returns this reader's work budget for a document.
     pub(crate) fn work_for(&self, root: &Node<'_>) -> Work {
         if self.hold == Hold::Lock { Work::under_lock() } else { Work::for_document(root) }
     }
 }
 
 impl WriteContext<'_> {
-    /// The change that `plan` wants for the document at a key, or for a key that does not exist. Nothing changes yet.
+    /// Calls `plan` with the key's document, if any, and returns the change without applying it.
     #[inline]
     pub(crate) fn plan_document(
         &mut self,
@@ -61,7 +61,7 @@ impl WriteContext<'_> {
         Ok(change.map(|change| Planned { change, deadline_ms, held_bytes }))
     }
 
-    /// Makes the change that `plan` wants, if it wants one; says whether it did.
+    /// Plans and applies a change. Returns whether there was one.
     #[inline]
     pub(crate) fn change_document(
         &mut self,
@@ -72,7 +72,7 @@ impl WriteContext<'_> {
         self.change_documents(&[(*key, planned)]).map(|()| true)
     }
 
-    /// Makes all these changes, each to another key; or none, if there is no room for all.
+    /// Applies changes to distinct keys, or none if they do not all fit.
     #[inline]
     pub(crate) fn change_documents(&mut self, changes: &[(Key<'_>, Planned)]) -> Outcome {
         changes.iter().try_for_each(|(key, _)| self.store.check_key("a key", key.bytes))?;
@@ -87,7 +87,7 @@ impl WriteContext<'_> {
         })
     }
 
-    /// Makes a change for which there is room. A whole document replaces whatever the key held.
+    /// Applies an already admitted change. A whole document replaces the key's value.
     #[inline]
     pub(crate) fn write_document(
         &mut self,

@@ -1,4 +1,4 @@
-//! Changing the list at a key, whatever its form, and the step from one form to the other.
+//! List updates, including conversion from packed to tree form.
 
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
@@ -8,13 +8,13 @@ use crate::values::list::{List, ListEdit, move_to_tree};
 use crate::values::members::{Stop, require};
 use crate::values::packed::{Packed, PackedBuf};
 
-/// What adding elements of these lengths may add to the content. Without elements, 0: what only
-/// removes is never refused.
+/// Returns the maximum growth from adding these elements. It is 0 for none, so that removals are
+/// never rejected.
 pub(crate) fn cost_of<'e>(elements: impl Iterator<Item = &'e [u8]>) -> u64 {
     elements.fold(0, |sum, element| sum.saturating_add(Store::element_cost(element.len() as u64)))
 }
 
-/// A list made where there is none.
+/// Metadata of a new list.
 const FRESH: Meta = Meta { ty: Type::List, encoding: Encoding::Listpack, deadline_ms: None };
 
 impl<'a> ReadContext<'a> {
@@ -29,7 +29,7 @@ impl<'a> ReadContext<'a> {
 }
 
 impl WriteContext<'_> {
-    /// What `read` makes of the list at the key, if the key exists now.
+    /// Calls `read` with the list at the key, if the key exists now.
     pub(crate) fn read_list<T>(
         &mut self,
         key: &Key<'_>,
@@ -38,9 +38,9 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |view, record| read(&List::of(view, record)?))
     }
 
-    /// Changes the list at a key, which is made where there is none and goes when nothing is left
-    /// of it. `cost` is what the change may add to the content, elements counted as in a tree.
-    /// `change` must change something; it starts over on a tree when the packed form is full.
+    /// Updates a list, creating it if missing and deleting it if it becomes empty. `cost` is the
+    /// maximum growth in tree form. `change` must modify the list; it is rerun on a tree if the
+    /// packed form overflows.
     #[inline]
     pub(crate) fn change_list<T>(
         &mut self,
@@ -70,8 +70,8 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Reads the packed list or stream at a key into `buf`; says how it is kept, how many bytes of content
-    /// it is, and whether it is in a tree.
+    /// Loads a list or stream into `buf` if it is packed. Returns its metadata, its size, and
+    /// whether it is a tree.
     #[inline]
     pub(super) fn hold_packed(
         &mut self,
@@ -89,7 +89,7 @@ impl WriteContext<'_> {
         })
     }
 
-    /// The change that the packed form had no room for, made on a tree of what was there before.
+    /// Converts an overflowing packed list to a tree and reruns the change.
     #[cold]
     fn outgrow_list<T>(
         &mut self,
@@ -97,7 +97,7 @@ impl WriteContext<'_> {
         cost: u64,
         mut change: impl FnMut(&mut ListEdit<'_, '_>) -> Result<T, Stop>,
     ) -> Outcome<T> {
-        // What the attempt left in the buffer is of no use.
+        // Discard the failed attempt's buffer.
         let mut buf = PackedBuf::new();
         let meta = self.hold_packed(key, Type::List, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
         let mut moved_bytes = Store::cost(key.bytes.len(), 0) + Store::list_cost();
@@ -112,7 +112,7 @@ impl WriteContext<'_> {
         done.map_err(Stop::into_failure)
     }
 
-    /// Makes the key a list of what `fill` puts into a new one, whatever it was. There must be room for it.
+    /// Replaces the key with a list built by `fill`. Space must already be reserved.
     pub(crate) fn put_new_list(
         &mut self,
         key: &Key<'_>,

@@ -1,29 +1,30 @@
-//! The numbers that families have given to snapshots and branches. No number is given twice.
+//! Tracks the numbers that families assign to snapshots and branches, so that none is reused.
 //!
-//! A family counts in its first root block, and that block goes with the family. A count for each family that ever was
-//! would grow without end. So each unit has one row, which moves with it and outlives FLUSHALL and rollbacks. The row
-//! has the counts of the two families that have come farthest, and a floor above the numbers of all others. A family
-//! that begins anew begins at the floor. Neither of the two raises it, so no single family uses up its neighbours'
-//! numbers. This is the Space-Saving summary of Metwally, Agrawal and El Abbadi.
+//! A family's counter is in its first root block and is deleted with the family. Keeping a counter
+//! for every past family would grow without bound. Instead each unit has one row, which migrates
+//! with it and survives FLUSHALL and rollbacks. The row holds the two highest family counters and a
+//! floor above all others. A recreated family starts at the floor. The top two do not raise it, so
+//! no single family can exhaust its neighbours' numbers. This is the Space-Saving summary of
+//! Metwally, Agrawal and El Abbadi.
 
 use cairn_protocol::slot_map::{Run, Unit};
 use cairn_store::{Db, StoreError, View};
 
 use crate::keyspace::system::NUMBERS;
 
-/// Units whose rows share a system record: a record stays short, and a walk through all records does too.
+/// Units per system record. Keeps both the size and the number of records small.
 const UNITS_A_RECORD: u16 = 64;
 /// A row has the unit (u16), `is_rolled_back` (u16), the floor (u32), and twice a family and its count (u32 each).
 const ROW_BYTES: usize = 24;
 
-/// A family, and the number that it gives next. 0 is no count.
+/// A family and its next member number; 0 means unset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Count {
     family: u32,
     next: u32,
 }
 
-/// The memory of one unit.
+/// The counters of one unit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Row {
     unit: u16,
@@ -57,7 +58,7 @@ impl Row {
         self.farthest.iter().position(|count| count.family == family && count.next > 0)
     }
 
-    /// The number to give next, where the family's root block says `own`.
+    /// Returns the next number to assign, given the root block's counter `own`.
     fn next(&self, family: u32, own: u32) -> u32 {
         match self.place_of(family) {
             Some(at) => own.max(self.farthest[at].next),
@@ -66,7 +67,7 @@ impl Row {
         }
     }
 
-    /// Takes in a count that is higher than the row knew.
+    /// Records an increased counter.
     fn raise(&mut self, count: Count) {
         let at = self.place_of(count.family).unwrap_or_else(|| {
             self.floor = self.floor.max(count.next.min(self.farthest[0].next));
@@ -89,7 +90,7 @@ impl MemberNumbers {
         MemberNumbers::at(view, &name_of(Unit::of_family(db.0).get()))
     }
 
-    /// The record of that name; without rows if there is none.
+    /// Loads the named record; empty if it is missing.
     pub(crate) fn at(view: &View<'_>, name: &[u8]) -> Result<MemberNumbers, StoreError> {
         let bytes = view.get(Db::STAGE, &view.key(name))?.map(|record| record.value().to_vec());
         Ok(MemberNumbers::decode(&bytes.transpose()?.unwrap_or_default()))
@@ -119,12 +120,13 @@ impl MemberNumbers {
         self.0.first().map(|row| name_of(row.unit))
     }
 
-    /// The number that a database's family gives next. `own` is the count in its root block, or 0.
+    /// Returns the next number for a database's family. `own` is its root block's counter, or 0.
     pub(crate) fn next(&self, db: Db, own: u64) -> u64 {
         self.row_of(db).next(db.family().0 as u32, own as u32).into()
     }
 
-    /// Takes note that a database's family has given the numbers below `next`; false if that was known.
+    /// Records that a family has assigned the numbers below `next`. Returns false if already
+    /// recorded.
     pub(crate) fn note(&mut self, db: Db, next: u64) -> bool {
         let is_news = next > self.next(db, 0);
         if is_news {
@@ -135,12 +137,12 @@ impl MemberNumbers {
         is_news
     }
 
-    /// Takes over rows that come from another shard, together with their units.
+    /// Imports the rows of units migrating from another shard.
     pub(crate) fn take_over(&mut self, rows: &MemberNumbers) {
         rows.0.iter().for_each(|row| self.put(*row));
     }
 
-    /// The same record after a rollback of all data.
+    /// Marks all rows after a full rollback.
     pub(crate) fn rolled_back(mut self) -> MemberNumbers {
         self.0.iter_mut().for_each(|row| row.is_rolled_back = true);
         self

@@ -1,4 +1,4 @@
-//! Changing the hash or set at a key, whatever its form, and the step from one form to the other.
+//! Hash and set updates, including conversion from packed to tree form.
 
 use cairn_store::{Encoding, Key, Meta, Record, Store, Type, View};
 
@@ -8,18 +8,17 @@ use crate::values::gathered::Gathered;
 use crate::values::members::{Members, MembersEdit, Stop, move_to_tree, require};
 use crate::values::packed::{Packed, PackedBuf};
 
-/// What a change to members needs to know beforehand.
+/// Parameters of a hash or set update.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) ty: Type,
-    /// The encoding of a collection that is made for it.
+    /// The encoding to use if the collection is created.
     pub(crate) fresh: Encoding,
-    /// What it may add to the content, members counted as in a tree. 0: it only removes, and is
-    /// never refused.
+    /// Maximum growth in tree form. 0 marks a removal, which is never rejected.
     pub(crate) cost: u64,
 }
 
-/// What is at a key.
+/// A key's state before an update.
 struct Held<T> {
     meta: Meta,
     /// Bytes of content, as the store counts them.
@@ -35,11 +34,11 @@ enum Form<T> {
 }
 
 impl WriteContext<'_> {
-    /// Changes the members at a key, which is made where there is none and goes when none are left.
+    /// Updates a hash or set, creating it if missing and deleting it if it becomes empty.
     ///
-    /// `settled` looks at a large collection first: an answer means that nothing would change, and
-    /// saves a copy of the path. `change` returns its result and whether it changed anything; it
-    /// starts over on a tree when the packed form is full.
+    /// `settled` inspects a tree first; returning a result marks the update as a no-op and avoids
+    /// copying the path. `change` returns its result and whether it changed anything. It is rerun
+    /// on a tree if the packed form overflows.
     #[inline]
     pub(crate) fn change_members<T>(
         &mut self,
@@ -66,7 +65,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// What `look` makes of the hash or set at a key, if the key exists now.
+    /// Calls `look` with the hash or set at a key, if the key exists now.
     pub(crate) fn look_at_members<T>(
         &mut self,
         key: &Key<'_>,
@@ -76,14 +75,14 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |view, record| look(&Members::of(view, record, ty)?))
     }
 
-    /// Removes members, and the key with the last of them; returns how many there were.
+    /// Removes members, deleting the key if it becomes empty. Returns the number removed.
     pub(crate) fn remove_members<'n>(
         &mut self,
         key: &Key<'_>,
         ty: Type,
         names: impl Iterator<Item = &'n [u8]> + Clone,
     ) -> Outcome<i64> {
-        // Nothing is made where there is nothing to remove.
+        // The encoding is unused, since a removal never creates the key.
         let plan = Plan { ty, fresh: Encoding::Hashtable, cost: 0 };
         let none_is_there = |members: &Members<'_>| {
             for name in names.clone() {
@@ -102,8 +101,8 @@ impl WriteContext<'_> {
         })
     }
 
-    /// Makes the key a set with these members, none of them twice, whatever it was; without members
-    /// there is no key. `refusable`: whether it may add to the content.
+    /// Replaces the key with a set of these distinct members, or deletes it if there are none.
+    /// `refusable` subjects the write to the memory limits.
     pub(crate) fn put_set(
         &mut self,
         key: &Key<'_>,
@@ -179,7 +178,7 @@ impl WriteContext<'_> {
         self.put(key, meta, value)
     }
 
-    /// The change that the packed form had no room for, made on a tree of what was there before.
+    /// Converts an overflowing packed collection to a tree and reruns the change.
     #[cold]
     fn outgrow<T>(
         &mut self,
@@ -188,7 +187,7 @@ impl WriteContext<'_> {
         mut buf: PackedBuf,
         mut change: impl FnMut(&mut MembersEdit<'_, '_>) -> Result<(T, bool), Stop>,
     ) -> Outcome<T> {
-        // What the attempt left in the buffer is of no use.
+        // Discard the failed attempt's buffer.
         let held = self.find_in(self.db, key, |view, record| {
             hold(view, record, plan.ty, &mut buf, |_| Ok(None::<T>))
         })?;
@@ -213,7 +212,8 @@ impl WriteContext<'_> {
         done.map(|(answer, _)| answer).map_err(Stop::into_failure)
     }
 
-    /// A change that costs nothing is not refused, even where it takes some room for a while.
+    /// Reserves `bytes` unless `cost` is 0. Such a change is never rejected, even if it needs space
+    /// temporarily.
     #[inline]
     pub(super) fn reserve_unless_free(&mut self, cost: u64, bytes: u64) -> Outcome {
         if cost == 0 { Ok(()) } else { self.reserve(bytes) }

@@ -1,4 +1,4 @@
-//! Giving a key the result of its merge. The merge as a whole has been admitted, so nothing here is refused.
+//! Applies merge results to keys. The merge was admitted as a whole, so nothing here is rejected.
 
 use cairn_store::{Db, Encoding, Key, Type};
 
@@ -14,7 +14,7 @@ use crate::values::{hash, set};
 type Parts = [(Vec<u8>, Option<Part>)];
 
 impl WriteContext<'_> {
-    /// Changes a key as its merge with `branch` says.
+    /// Applies the result of merging a key with `branch`.
     pub(crate) fn put_merged(&mut self, name: &[u8], merged: &Merged, branch: Db) -> Outcome {
         let key = &self.key(name);
         self.named = None;

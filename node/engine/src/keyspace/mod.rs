@@ -1,11 +1,11 @@
-//! Which keys exist at a given time, and what a handler may do with them.
+//! The keyspace as command handlers see it.
 //!
-//! A handler gets a [`ReadContext`] or a [`WriteContext`]: one database of the store as it looks at
-//! `now_ms`. A key whose deadline has passed does not exist. Readers only look past it; a writer
-//! that meets it deletes it, so that it is counted as expired once.
+//! A handler gets a [`ReadContext`] or a [`WriteContext`]: one database as of `now_ms`. Expired
+//! keys do not exist. Readers ignore them; writers delete them on access, so that each is counted
+//! as expired once.
 //!
-//! Handlers look at the store and never change it: [`door`] has the verbs that do, and types with parts have theirs
-//! in the files beside it, which end there too.
+//! Handlers never mutate the store directly. All writes go through [`door`], including the
+//! collection methods in its sibling modules.
 
 pub(crate) mod admission;
 pub(crate) mod backlog;
@@ -67,20 +67,19 @@ use crate::values::limits::Limits;
 use crate::values::members::Members;
 use crate::values::string;
 
-/// Whether a lookup counts as a use of the key (`OBJECT IDLETIME`).
+/// Whether a lookup updates the key's access metadata (`OBJECT IDLETIME`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Touch {
-    /// It does.
+    /// Record the access.
     #[default]
     Use,
-    /// It does, and the leader is to learn of it: a follower reads in its place.
+    /// Record the access and report it to the leader, for follower reads.
     Report,
-    /// It does not: the command is about the key, not about its value, or its client asked for that
-    /// (`CLIENT NO-TOUCH`).
+    /// Do not record it: the command reads only metadata, or the client set `CLIENT NO-TOUCH`.
     Peek,
 }
 
-/// What a reading command sees.
+/// The context of a read-only command.
 pub(crate) struct ReadContext<'a> {
     pub(crate) view: View<'a>,
     pub(crate) recency: &'a Recency,
@@ -92,47 +91,47 @@ pub(crate) struct ReadContext<'a> {
     /// A key that was hashed before.
     pub(crate) hashed: Option<Key<'a>>,
     pub(crate) hold: Hold,
-    /// Whether any lookup counts as a use.
+    /// Whether lookups update access metadata.
     pub(crate) touch: Touch,
-    /// The script that is being executed, where that can be told.
+    /// The running script's state, if available.
     pub(crate) running: Option<&'a Running>,
-    /// The bytes of the reply that its reader is to take from the pool.
+    /// Reply bytes that the caller sends zero-copy from the pool.
     pub(crate) lent: Option<Lent>,
     pub(crate) effects: Effects,
 }
 
-/// What keeps the root in place that a reader reads.
+/// How a reader keeps its root valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// The shard's lock, for which others wait: what takes long is put off.
+    /// The shard's lock. It blocks others, so slow reads are deferred.
     Lock,
-    /// Something that nobody waits for, and that ends with the call.
+    /// A guard that blocks no other client and ends with the call.
     Call,
-    /// A pin, which lasts until the reply has been sent: long values need not be copied.
+    /// A pin held until the reply is sent, so large values need no copy.
     Pin,
 }
 
-/// Bytes of a long string that a reply consists of but for its first line and its end.
+/// The payload of a zero-copy bulk reply, excluding its header and final CRLF.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lent {
     /// The string.
     pub value: LongValue,
-    /// Which of its bytes; the range lies within it.
+    /// The bytes to send, within the string's bounds.
     pub range: Range<u64>,
 }
 
-/// Bytes of a string up to which they are copied under the lock: some 30 us, and less than a pin
-/// costs, which takes the lock for writing and makes writers copy what they touch next.
+/// Maximum string size copied under the lock, about 30 us. A pin costs more: it takes the write
+/// lock and forces writers to copy the blocks they touch next.
 const COPIED_BYTES_MAX: u64 = 256 << 10;
 
-/// Bytes of a string that a reader may go through while others wait for the shard's lock: some 50 us.
+/// Maximum string bytes scanned under the shard's lock, about 50 us.
 pub(crate) const READ_BYTES_MAX: u64 = 256 << 10;
 
-/// Elements that a reader may go through while others wait for the shard's lock: some 100 us.
+/// Maximum elements visited under the shard's lock, about 100 us.
 const ELEMENTS_AT_ONCE_MAX: u64 = 1000;
 
 impl<'a> ReadContext<'a> {
-    /// On a root that is held as `hold` says.
+    /// Creates a context on a root protected by `hold`.
     pub(crate) fn of_view(
         view: View<'a>,
         recency: &'a Recency,
@@ -159,8 +158,8 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// To be asked before a reply about `elements` elements is begun: a reader that holds the
-    /// shard's lock stops here when they are many, and starts over on a pinned root.
+    /// Call before starting a reply over `elements` elements. If they are too many to visit under
+    /// the shard's lock, the read is deferred to a pinned root.
     #[inline]
     pub(crate) fn may_take(&self, elements: u64) -> Outcome {
         if self.hold != Hold::Lock || elements <= ELEMENTS_AT_ONCE_MAX {
@@ -169,7 +168,7 @@ impl<'a> ReadContext<'a> {
         Err(Failure::Deferred)
     }
 
-    /// The same before so many bytes of a string are read through.
+    /// Defers the read if `len_bytes` is too much to scan under the lock.
     #[inline]
     pub(crate) fn may_read(&self, len_bytes: u64) -> Outcome {
         if self.hold != Hold::Lock || len_bytes <= READ_BYTES_MAX {
@@ -178,7 +177,7 @@ impl<'a> ReadContext<'a> {
         Err(Failure::Deferred)
     }
 
-    /// To be asked before so many bytes are copied.
+    /// Defers the read if `bytes` is too much to copy under the lock.
     pub(crate) fn may_copy(&self, bytes: u64) -> Outcome {
         if self.hold != Hold::Lock || bytes <= COPIED_BYTES_MAX {
             return Ok(());
@@ -186,8 +185,8 @@ impl<'a> ReadContext<'a> {
         Err(Failure::Deferred)
     }
 
-    /// Replies with nothing but a part of a string; `range` lies within it. Long ones are put off
-    /// until there is a pin, and lent then.
+    /// Replies with an in-bounds range of a string. Large ranges are deferred until the root is
+    /// pinned, then sent zero-copy.
     #[inline]
     pub(crate) fn reply_with(
         &mut self,
@@ -199,7 +198,7 @@ impl<'a> ReadContext<'a> {
         match (self.hold, record.value().as_long()) {
             (Hold::Lock, Some(_)) if len_bytes > COPIED_BYTES_MAX => Err(Failure::Deferred),
             (Hold::Pin, Some(value)) if len_bytes > COPIED_BYTES_MAX => {
-                // What is damaged is noticed while there is an error to answer.
+                // Detect corruption while an error reply is still possible.
                 record.value().read(range.clone(), |_| {})?;
                 w.bulk_header(len_bytes as usize);
                 self.lent = Some(Lent { value, range });
@@ -216,7 +215,7 @@ impl<'a> ReadContext<'a> {
         self.find_hashed(&key, touch)
     }
 
-    /// The same for a key whose slot and hash are known.
+    /// Like [`find`](Self::find), for a prehashed key.
     #[inline]
     pub(crate) fn find_hashed(
         &mut self,
@@ -257,49 +256,49 @@ impl<'a> ReadContext<'a> {
         exists_at(&self.view, record, self.now_ms)
     }
 
-    /// The same for whoever goes through all there is: some of it may belong to another shard.
+    /// Whether a scanned record is live and owned by this shard.
     #[inline]
     pub(crate) fn shows(&self, record: &Record<'_>) -> cairn_store::Result<bool> {
         Ok(self.exists(record)? && self.units.shows(self.db, record)?)
     }
 }
 
-/// `hashed`, if it is of this very slice: its hash and slot need not be computed again.
+/// Returns `hashed` if it borrows this exact slice, to avoid rehashing.
 #[inline]
 fn hashed_before<'k>(hashed: Option<Key<'k>>, bytes: &[u8]) -> Option<Key<'k>> {
     hashed.filter(|key| std::ptr::eq(key.bytes, bytes))
 }
 
-/// What a writing command sees and changes.
+/// The context of a write command.
 pub(crate) struct WriteContext<'a> {
-    /// To look at; what changes it are this context's verbs.
+    /// Read-only for handlers, which write through this context's methods.
     pub(crate) store: Door<'a>,
     pub(crate) recency: &'a Recency,
-    /// Who is to be told of changes.
+    /// Observers to notify of changes.
     pub(crate) watches: &'a Watches,
-    /// What is executed, and how its changes are called where that does not say it.
+    /// The command, and an override for the event name it implies.
     pub(crate) command: CommandId,
     pub(crate) named: Option<Named>,
-    /// When encodings change.
+    /// Thresholds at which encodings change.
     pub(crate) limits: &'a mut Limits,
     pub(crate) room: &'a mut Room,
     /// Operations of this entry that are not to be executed, by number.
     pub(crate) denied: &'a mut BTreeSet<u32>,
-    /// The engine by whose rules it is executed, ...
+    /// The effective engine version.
     pub(crate) version: u16,
-    /// ... and the one that its entry asks for.
+    /// The engine version in the entry's header.
     pub(crate) entry_version: u16,
     pub(crate) db: Db,
-    /// The shard has the database. Only a leader's own operations are executed where it does not.
+    /// Whether the shard owns the database. If not, only the leader's internal operations run.
     pub(crate) has_unit: bool,
-    /// The keys come from another shard, where their family has admitted them.
+    /// The keys are migrating from another shard, where they passed their family's quota.
     pub(crate) is_arriving: bool,
     pub(crate) now_ms: u64,
-    /// Where the operation's choices come from.
+    /// Seed for the operation's random choices.
     pub(crate) seed: u64,
-    /// The operation as the log has it; None where it is skipped.
+    /// The logged operation; None when it is being skipped.
     pub(crate) op: Option<OpRef<'a>>,
-    /// The operation, when some of its arguments are to be taken over from the stage.
+    /// The operation, if it adopts staged arguments as values.
     pub(crate) staged: Option<OpRef<'a>>,
     /// A key that was hashed before.
     pub(crate) hashed: Option<Key<'a>>,
@@ -307,7 +306,7 @@ pub(crate) struct WriteContext<'a> {
 }
 
 impl WriteContext<'_> {
-    /// What a reading command would see in its place: it only looks past keys that have expired.
+    /// Returns a read context, which ignores expired keys instead of deleting them.
     pub(crate) fn as_reader(&self) -> ReadContext<'_> {
         ReadContext {
             view: self.store.view().at(self.now_ms),
@@ -334,7 +333,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// What `f` makes of the key's record, if the key exists now.
+    /// Calls `f` with the key's record, if the key exists now.
     #[inline]
     pub(crate) fn find<T>(
         &mut self,
@@ -344,7 +343,7 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |_, record| f(record))
     }
 
-    /// As [`find`](Self::find), in any database, and with the view that the record is of.
+    /// Like [`find`](Self::find), in any database, and also passes the record's view.
     #[inline]
     pub(crate) fn find_in<T>(
         &mut self,
@@ -357,7 +356,7 @@ impl WriteContext<'_> {
         if exists_at(&view, &record, self.now_ms)? {
             return f(&view, &record).map(Some);
         }
-        // Its own time has passed, or that of each of its fields.
+        // Either the key or all of its fields have expired.
         let fields = match has_passed(record.deadline_ms(), self.now_ms) {
             true => None,
             false => view.tree(&record).map(|tree| tree.expired()),
@@ -366,8 +365,8 @@ impl WriteContext<'_> {
         Ok(None)
     }
 
-    /// Whether a key with this deadline is deleted instead of written. A family arrives from another shard with its
-    /// expired keys, since merges need those of a base.
+    /// Whether a key with this expiry time is deleted instead of written. A migrating family keeps
+    /// its expired keys, since merges need those of the base.
     #[inline]
     pub(crate) fn is_too_late(&self, deadline_ms: Option<u64>) -> bool {
         has_passed(deadline_ms, self.now_ms)
@@ -401,27 +400,26 @@ impl WriteContext<'_> {
         Ok(self.find_in(db, key, |_, _| Ok(()))?.is_some())
     }
 
-    /// Says how the changes that follow are called for whoever wants to be told, where the command alone
-    /// does not say it.
+    /// Overrides the keyspace event name for subsequent changes.
     #[inline]
     pub(crate) fn name_changes(&mut self, named: Named) {
         self.named = Some(named);
     }
 
-    /// Where the next event will stand, if anybody wants to be told.
+    /// Returns the position of the next event, if there are observers.
     pub(crate) fn event_mark(&self) -> Option<EventMark> {
         self.watches.is_attended().then(|| self.watches.events.mark())
     }
 
-    /// Has what was done since `second` told before what was done between `first` and that: Redis does it
-    /// in that order.
+    /// Moves the events since `second` ahead of those between `first` and `second`, to match
+    /// Redis's order.
     pub(crate) fn put_last_first(&self, first: Option<EventMark>, second: Option<EventMark>) {
         if let (Some(first), Some(second)) = (first, second) {
             self.watches.events.put_last_first(first, second);
         }
     }
 
-    /// Tells who wants to know of an event that is no change, or one more than the change itself.
+    /// Emits an event other than the one a change emits automatically.
     #[inline]
     pub(crate) fn note_event(&self, named: &Named, key: &Key<'_>) {
         if self.watches.is_attended() {

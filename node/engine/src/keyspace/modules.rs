@@ -23,7 +23,8 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |view, record| read(Module::of(view, record)?))
     }
 
-    /// Gives an entry to a key that has this shape, or does not exist; says whether the entry is new.
+    /// Adds or replaces an entry in a key that is missing or has this shape. Returns whether the
+    /// entry is new.
     pub(crate) fn put_entry(
         &mut self,
         key: &Key<'_>,
@@ -37,7 +38,7 @@ impl WriteContext<'_> {
         self.write_entry(key, shape, name, body)
     }
 
-    /// The same for an entry that was checked, and has room.
+    /// Writes an entry that is already validated and admitted.
     pub(super) fn write_entry(
         &mut self,
         key: &Key<'_>,
@@ -45,7 +46,7 @@ impl WriteContext<'_> {
         name: &[u8],
         body: &[u8],
     ) -> Outcome<bool> {
-        // A partition that splits takes more than was asked for.
+        // A partition split uses more than was reserved.
         self.room.forget();
         if self.exists(key)? {
             return self.edit(key, |edit| Ok((shape.put(edit, name, body)?, true)));
@@ -54,7 +55,7 @@ impl WriteContext<'_> {
         Ok(self.build(key, meta, |edit| shape.put(edit, name, body))?)
     }
 
-    /// Removes an entry, and the key with its last one; says whether it was there.
+    /// Removes an entry, deleting the key if it becomes empty. Returns whether it existed.
     pub(crate) fn remove_entry(&mut self, key: &Key<'_>, name: &[u8]) -> Outcome<bool> {
         let found = self.read_module(key, |it| Ok(it.get(name)?.map(|_| (it.shape, it.len()))))?;
         self.room.forget();

@@ -1,12 +1,13 @@
-//! The names of databases, and the allocator of their numbers.
+//! Database names and the allocation of their numbers.
 //!
-//! Each hash slot has a *directory*: one system record with its names, and with the count of the numbers that it has
-//! given. A name's number lies in the name's slot, so name and database move together.
+//! Each hash slot has a *directory*: a system record with its names and its allocation counter. A
+//! name's number maps to the name's slot, so the name and the database migrate together.
 //!
-//! Connections keep numbers. So no command takes a name away, not even FORGET, FLUSHALL or a rollback: only a sweep
-//! does, in two steps. It marks a name without a database as *vacant*, and removes it if it is still so [`VACANT_MS`]
-//! later. A number is used only after its mark has been taken off, and so holds for that long at least. No number is
-//! given twice, so one that was kept for too long is refused, and never leads to another's keys.
+//! Connections cache numbers, so no command removes a name, not even FORGET, FLUSHALL or a
+//! rollback. Only a two-phase sweep does: it marks a name without a database as *vacant*, and
+//! removes it if it is still vacant [`VACANT_MS`] later. The mark is cleared before a number is
+//! used, so the number stays valid for at least that long. Numbers are never reused, so a stale one
+//! is rejected instead of reaching another database's keys.
 
 use std::borrow::Cow;
 
@@ -19,11 +20,11 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::system::{HAS_TENANTS, NAMES};
 use crate::keyspace::{RECORD, WriteContext};
 
-/// A name stays for so long at least after it was found without a mark.
+/// Minimum lifetime of a name after it was seen unmarked.
 pub const VACANT_MS: u64 = 5 * 60_000;
 /// A directory is searched and written whole, under the shard's lock.
 const DIRECTORY_BYTES_MAX: usize = 64 << 10;
-/// A directory begins with the time of its last sweep (u64) and the last serial number that it gave (u32).
+/// Directory header: the last sweep time (u64) and the last serial number assigned (u32).
 const HEAD_BYTES: usize = 12;
 /// Each name follows a u32: its serial number, this mark, and its length in the top byte.
 const VACANT: u32 = 1 << 23;
@@ -48,7 +49,7 @@ pub struct Directory<'a> {
 }
 
 impl<'a> Directory<'a> {
-    /// That of a slot.
+    /// Loads a slot's directory.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
@@ -64,7 +65,7 @@ impl<'a> Directory<'a> {
 
     /// The entry of a name.
     pub fn named(&self, name: &[u8]) -> Option<Entry<'_>> {
-        // Names mostly begin alike.
+        // Names often share a prefix, so compare the last byte first.
         self.entries().find(|entry| entry.name.last() == name.last() && entry.name == name)
     }
 
@@ -94,7 +95,7 @@ impl<'a> Directory<'a> {
         bytes.map_or(0, |bytes| u32::from_le_bytes(*bytes))
     }
 
-    /// The same slot's with other contents.
+    /// Builds a directory for the same slot with new contents.
     fn with<'e>(
         &self,
         swept_ms: u64,
@@ -111,7 +112,7 @@ impl<'a> Directory<'a> {
         Directory { slot: self.slot, bytes: bytes.into() }
     }
 
-    /// The same with a new name, and the number that this gets.
+    /// Returns a copy with `name` added, and the number assigned to it.
     pub(crate) fn allocate(&self, name: &[u8]) -> Outcome<(Directory<'static>, Db)> {
         let serial = self.last_serial().saturating_add(1);
         if !SERIALS.contains(&serial) {
@@ -131,12 +132,12 @@ impl<'a> Directory<'a> {
         Ok((longer, new.db))
     }
 
-    /// The same without the name of `db`.
+    /// Returns a copy without the name of `db`.
     pub(crate) fn without(&self, db: Db) -> Directory<'static> {
         self.with(self.swept_ms(), self.last_serial(), self.entries().filter(|it| it.db != db))
     }
 
-    /// The same without a mark at the name of `db`.
+    /// Returns a copy with the vacant mark of `db` cleared.
     pub(crate) fn unmarked(&self, db: Db) -> Directory<'static> {
         let entries =
             self.entries().map(|it| Entry { is_vacant: it.is_vacant && it.db != db, ..it });
@@ -174,7 +175,7 @@ pub fn swept(
     Ok((!is_same).then(|| directory.with(now_ms, directory.last_serial(), kept)))
 }
 
-/// The database of a name, marked or not. Damage is told by whoever scrubs.
+/// Resolves a name, even a vacant one. Corruption is left for the scrubber to report.
 pub fn number_of(view: &View<'_>, name: &[u8]) -> Option<Db> {
     Directory::of(view, slot_of(name)).ok()?.named(name).map(|entry| entry.db)
 }
@@ -196,12 +197,12 @@ pub(crate) fn branch_named(view: &View<'_>, db: Db, name: &[u8]) -> Result<Optio
     Ok(family.find(|(_, it)| it.role == Role::Branch && it.name == name).map(|(branch, _)| branch))
 }
 
-/// The same, or else a number that every command refuses.
+/// Returns the named branch, or else a sentinel number that every command rejects.
 pub(crate) fn branch_or_none(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
     let none = db.relative(NO_BRANCH);
     match branch_named(view, db, name)? {
         Some(branch) => Ok(branch),
-        // A family may have given that number before engine version 4.
+        // A family may have assigned that number before engine version 4.
         None if view.role(none)?.is_some() => Err(NO_SUCH_BRANCH.into()),
         None => Ok(none),
     }

@@ -1,34 +1,34 @@
-//! The policies by which keys make room under a limit.
+//! Eviction policies.
 
 use crate::observe::recency::RecencyPolicy;
 
-/// Which keys make room when memory is full (`maxmemory-policy`). Pools store the numbers.
+/// Which keys to evict when memory is full (`maxmemory-policy`). The discriminants are persisted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
-    /// None: writes that need room are refused.
+    /// Reject writes that need more memory.
     #[default]
     NoEviction = 0,
-    /// Those unused for longest.
+    /// Least recently used keys.
     AllKeysLru = 1,
-    /// Those used least often.
+    /// Least frequently used keys.
     AllKeysLfu = 2,
-    /// Any.
+    /// Random keys.
     AllKeysRandom = 3,
-    /// Of those with a deadline, the ones unused for longest.
+    /// Least recently used keys with a TTL.
     VolatileLru = 4,
-    /// Of those with a deadline, the ones used least often.
+    /// Least frequently used keys with a TTL.
     VolatileLfu = 5,
-    /// Any with a deadline.
+    /// Random keys with a TTL.
     VolatileRandom = 6,
-    /// Those whose deadlines come first.
+    /// Keys that expire soonest.
     VolatileTtl = 7,
-    /// Those unused for longest, where each use lets a key stay longer.
+    /// Least recently used keys, with each access extending a key's stay.
     AllKeysLrfu = 8,
-    /// The same of those with a deadline.
+    /// LRFU among keys with a TTL.
     VolatileLrfu = 9,
-    /// Those unchanged for longest. No pool stores it.
+    /// Least recently modified keys. Never persisted in a pool.
     AllKeysLrm = 10,
-    /// The same of those with a TTL.
+    /// Least recently modified keys with a TTL.
     VolatileLrm = 11,
 }
 
@@ -49,19 +49,19 @@ impl EvictionPolicy {
         ("allkeys-lrm", EvictionPolicy::AllKeysLrm),
     ];
 
-    /// The one that a pool stores as this number.
+    /// Decodes a persisted policy.
     pub(crate) fn of_number(number: u8) -> EvictionPolicy {
         let mut all = EvictionPolicy::NAMES.into_iter().map(|(_, policy)| policy);
         all.find(|policy| *policy as u8 == number).unwrap_or_default()
     }
 
-    /// Its name.
+    /// Returns the policy's configuration name.
     pub fn name(self) -> &'static str {
         let named = EvictionPolicy::NAMES.iter().find(|(_, policy)| *policy == self);
         named.map_or("noeviction", |(name, _)| name)
     }
 
-    /// The measure that the record of use keeps for it.
+    /// Returns the kind of access metadata that the policy needs.
     pub fn recency(self) -> RecencyPolicy {
         match self {
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => RecencyPolicy::Frequency,

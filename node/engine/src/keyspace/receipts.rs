@@ -1,12 +1,12 @@
-//! The receipts of a shard: for each [sender](cairn_protocol::once), the operations of its newest request and their
-//! replies. They are system records, so they outlive a restart and travel with a pool.
+//! Dedup records: for each [sender](cairn_protocol::once), the operations of its latest request and
+//! their replies. As system records, they survive restarts and snapshot transfers.
 //!
-//! All replicas have the same operations in a receipt, since that decides what is executed. The replies decide
-//! nothing, and a replica without room leaves long ones out.
+//! All replicas record the same operations, since these determine what executes. Replies do not, so
+//! a replica low on space omits large ones.
 //!
 //! ```text
 //! name                 value
-//! tag                  the newest time that was forgotten (8), to whom the shard is closed (1)
+//! tag                  latest purged timestamp (8), which senders are rejected (1)
 //! tag, sender (8)      time_us (8); for each operation: step (1), part (2), form (1), length (4), reply
 //! ```
 
@@ -21,27 +21,29 @@ use crate::keyspace::shard::RECORD;
 
 /// A reply up to this length is always kept, unless it is a tenant's.
 pub const SHORT_REPLY_BYTES: usize = 128;
-/// The same for a tenant: any integer fits.
+/// A tenant's reply up to this length is always saved. Any integer fits.
 const TINY_REPLY_BYTES: usize = 24;
 const TENANT_BYTES_MIN: u64 = 256 << 10;
-/// Each kind of senders may take this part of the memory limit on top of it, and at least so many bytes.
+/// Budget per sender kind, on top of the memory limit: the limit divided by this, with a minimum in
+/// bytes.
 const BUDGET_PART: u64 = 32;
 const BUDGET_BYTES_MIN: u64 = 2 << 20;
-/// A longer buffer is given back after its use.
+/// Larger buffers are freed after use.
 const BUFFER_BYTES: usize = 256 << 10;
 const TIME_BYTES: usize = 8;
 
-/// The room for the receipts of one kind of senders.
+/// Returns the dedup record budget of one sender kind.
 pub(crate) fn budget_bytes(store: &Store) -> u64 {
     (store.limit_bytes() / BUDGET_PART).max(BUDGET_BYTES_MIN)
 }
 
-/// The room of a tenant with that limit for its ids on a node, and again for its longer replies in a shard.
+/// Returns a tenant's quota for its sender IDs on a node, and separately for its larger replies in
+/// a shard.
 pub fn tenant_receipt_bytes(limit_bytes: u64) -> u64 {
     if limit_bytes == 0 { u64::MAX } else { (limit_bytes / BUDGET_PART / 2).max(TENANT_BYTES_MIN) }
 }
 
-/// The longer replies that this replica has kept for tenants since its start.
+/// Accounts for the larger replies that this replica has saved for tenants since startup.
 #[derive(Debug, Default)]
 struct TenantReplies {
     by_sender: BTreeMap<u64, (Db, u64)>,
@@ -49,14 +51,15 @@ struct TenantReplies {
 }
 
 impl TenantReplies {
-    /// Counts a reply if its tenant has room for it. Long ones leave a quarter of that to short ones.
+    /// Charges a reply to its tenant's quota if it fits. A quarter of the quota is reserved for
+    /// small replies.
     fn take(&mut self, store: &Store, (tenant, sender): (Db, u64), len: usize) -> bool {
         let facts = store.view().facts(tenant).ok().flatten().unwrap_or_default();
         let room_bytes = tenant_receipt_bytes(facts.rules.limit_bytes);
         let sum = self.by_tenant.get(&tenant).unwrap_or(&0) + len as u64;
         let fits = sum <= if len > SHORT_REPLY_BYTES { room_bytes / 4 * 3 } else { room_bytes };
         if fits {
-            // An operator's request may be about several tenants, and counts for the first.
+            // An operator's request may span tenants; it is charged to the first.
             let (tenant, bytes) = self.by_sender.entry(sender).or_insert((tenant, 0));
             *bytes += len as u64;
             *self.by_tenant.entry(*tenant).or_default() += len as u64;
@@ -73,12 +76,12 @@ impl TenantReplies {
     }
 }
 
-/// The outcome of an operation, as far as a receipt has it.
+/// An operation's outcome as saved in a dedup record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept<'a> {
-    /// It was begun, and its reply is not kept.
+    /// Execution started, but the reply was not saved.
     Nothing,
-    /// Another shard had its keys.
+    /// Another shard owned its keys.
     Elsewhere,
     /// Its reply.
     Reply(Proto, &'a [u8]),
@@ -107,30 +110,30 @@ impl<'a> Kept<'a> {
 /// Why an operation is not executed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bar<'a> {
-    /// It has come before.
+    /// It is a duplicate.
     Seen(Kept<'a>),
-    /// It may have, and its receipt would be gone.
+    /// It may be a duplicate whose dedup record is gone.
     TooLate,
-    /// Its receipt would have to be kept for too long.
+    /// Its timestamp is so far ahead that the record would be retained too long.
     TooEarly,
-    /// The receipts have used up their room.
+    /// The dedup budget is exhausted.
     Closed,
 }
 
-/// The record that concerns all senders of a kind.
+/// Dedup state shared by all senders of a kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Horizon {
-    /// No request up to this time is executed any more.
+    /// Requests with timestamps up to this are rejected.
     pub(crate) forgotten_us: u64,
     pub(crate) closed: Closed,
 }
 
-/// The senders whose new operations are refused for lack of room.
+/// Which senders' new operations are rejected for lack of space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Closed {
     #[default]
     Not,
-    /// Those without a receipt. The others mostly replace theirs.
+    /// Senders without a dedup record. The others mostly overwrite theirs.
     ToNew,
     ToAll,
 }
@@ -164,7 +167,7 @@ fn name_of((kind, sender): (SenderKind, u64)) -> [u8; 14] {
     name
 }
 
-/// The operations in a receipt, by step and part.
+/// Iterates over a dedup record's operations, with their step and part.
 fn operations(receipt: &[u8]) -> impl Iterator<Item = ((u8, u16), Kept<'_>)> {
     let mut rest = receipt.get(TIME_BYTES..).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -175,7 +178,8 @@ fn operations(receipt: &[u8]) -> impl Iterator<Item = ((u8, u16), Kept<'_>)> {
     })
 }
 
-/// The receipt that is open. A pipeline's operations follow each other, so it is read and stored once for all of them.
+/// Buffers the open dedup record, so that a pipeline's consecutive operations load and store it
+/// only once.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     sender: Option<(SenderKind, u64)>,
@@ -187,35 +191,35 @@ pub(crate) struct Receipts {
     /// The highest step and part in it.
     last: Option<(u8, u16)>,
     is_changed: bool,
-    /// Copies of these records, by kind.
+    /// Cached horizons, by sender kind.
     horizons: [Option<Horizon>; 2],
     of_tenants: TenantReplies,
 }
 
 impl Receipts {
-    /// Whether a receipt has to be [stored](Self::store) before its entry ends.
+    /// Whether a record must be [flushed](Self::store) before the entry ends.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.sender.is_some()
     }
 
-    /// Whether it is the one of this operation.
+    /// Whether the open record belongs to this operation's sender.
     #[inline]
     pub(crate) fn is_open_for(&self, once: &Once) -> bool {
         self.sender == Some((once.kind, once.sender))
     }
 
-    /// Forgets all that was read of the pool, or not written to it.
+    /// Discards cached and unflushed state.
     pub(crate) fn discard(&mut self) {
         (self.sender, self.is_changed, self.horizons) = (None, false, [None; 2]);
     }
 
-    /// Closes the open receipt.
+    /// Flushes and closes the open record.
     pub(crate) fn store(&mut self, door: &mut Door<'_>) -> Result<()> {
         let is_changed = std::mem::take(&mut self.is_changed);
         if let Some(sender) = self.sender.take().filter(|_| is_changed) {
             let name = Key { bytes: &name_of(sender), slot: sender.0.slot(), hash: self.hash };
-            // A sender's receipts mostly have one length, and are then written in place.
+            // A sender's records usually keep the same length, and can then be written in place.
             match self.bytes.len() {
                 len @ ..=SHORT_REPLY_BYTES if len as u64 == self.stored_bytes => {
                     door.write_record(&name, 0, &self.bytes)?
@@ -229,13 +233,13 @@ impl Receipts {
         Ok(())
     }
 
-    /// Opens the receipt of an operation's sender.
+    /// Flushes the open record and loads that of the operation's sender.
     pub(crate) fn open(&mut self, door: &mut Door<'_>, once: &Once) -> Result<()> {
         self.store(door)?;
         self.read(door, once)
     }
 
-    /// The same, while none is open.
+    /// Loads a sender's record. No record may be open.
     pub(crate) fn read(&mut self, store: &Store, once: &Once) -> Result<()> {
         if self.horizons[once.kind as usize].is_none() {
             self.horizons[once.kind as usize] = Some(Horizon::of(store, once.kind)?);
@@ -254,7 +258,8 @@ impl Receipts {
         Ok(())
     }
 
-    /// The outcome of an operation of the receipt's request. A whole command and its parts bar each other.
+    /// Returns an operation's saved outcome. A whole command and its per-shard parts count as
+    /// duplicates of each other.
     fn find(&self, (step, part): (u8, u16)) -> Option<Kept<'_>> {
         if self.last.is_none_or(|last| last < (step, part) && last != (step, 0)) {
             return None;
@@ -262,14 +267,15 @@ impl Receipts {
         let mut of_step = operations(&self.bytes).filter(|(number, _)| number.0 == step);
         of_step.find_map(|((_, known), kept)| match (known, kept) {
             _ if known == part => Some(kept),
-            // The data were spread since. The parts add up to the whole's reply: the first has all of a count.
+            // The data has since been sharded. The parts must sum to the original reply, so the
+            // first gets the whole count.
             (0, Kept::Reply(proto, [b':', ..])) if part > 1 => Some(Kept::Reply(proto, b":0\r\n")),
             (0, Kept::Reply(_, [b':' | b'+' | b'-', ..])) => Some(kept),
             _ => (known == 0 || part == 0).then_some(Kept::Nothing),
         })
     }
 
-    /// The reason not to execute an operation whose receipt is open, if there is one.
+    /// Returns why an operation must not execute, if so. Its sender's record must be open.
     pub(crate) fn bar(&self, once: &Once, now_ms: u64) -> Option<Bar<'_>> {
         let (known_us, now_us) = (time_of(&self.bytes), now_ms.saturating_mul(1000));
         if known_us == once.time_us
@@ -289,7 +295,8 @@ impl Receipts {
         }
     }
 
-    /// Whether a reply of this length would be kept. Long ones leave a quarter of the budget to short ones.
+    /// Whether a reply of this length would be saved. A quarter of the budget is reserved for small
+    /// replies.
     pub(crate) fn has_room(&self, store: &Store, once: &Once, len_bytes: u64) -> bool {
         let own_bytes = if time_of(&self.bytes) == once.time_us { self.bytes.len() } else { 0 };
         let own_bytes = len_bytes.saturating_add(own_bytes as u64);
@@ -301,7 +308,7 @@ impl Receipts {
                 || store.has_plenty(&Demand::of_nodes(own_bytes), Spare::Deletes))
     }
 
-    /// The part of a client's outcome in `db` that a tenant has room for.
+    /// Returns the outcome to save, without the reply if that exceeds the tenant's quota.
     pub(crate) fn within_share<'k>(
         &mut self,
         store: &Store,
@@ -320,8 +327,8 @@ impl Receipts {
         }
     }
 
-    /// Adds an operation that nothing has [barred](Self::bar). Without `must_store` it lasts only if the receipt is
-    /// stored for another one.
+    /// Records an operation that passed the [check](Self::bar). Without `must_store`, it persists
+    /// only if another operation causes a flush.
     pub(crate) fn add(&mut self, store: &Store, once: &Once, kept: Kept<'_>, must_store: bool) {
         let len = kept.encode().1.len();
         let fits = len <= SHORT_REPLY_BYTES || self.has_room(store, once, len as u64);
@@ -339,7 +346,7 @@ impl Receipts {
         self.is_changed |= must_store;
     }
 
-    /// Changes the horizon of a kind of senders.
+    /// Updates the horizon of a sender kind.
     pub(crate) fn move_horizon(
         &mut self,
         door: &mut Door<'_>,
@@ -357,7 +364,7 @@ impl Receipts {
         door.put_record(&door.key(kind.tag()), RECORD, &value)
     }
 
-    /// Deletes those of these senders' receipts that are older than `before_us`.
+    /// Deletes these senders' records if they are older than `before_us`.
     pub(crate) fn forget(
         &mut self,
         door: &mut Door<'_>,
@@ -367,7 +374,7 @@ impl Receipts {
         let mut newest_us = 0;
         for sender in senders {
             self.open(door, &Once { kind, sender, ..Once::default() })?;
-            // The sender may have come again since the leader looked.
+            // The sender may have sent a new request since the leader's scan.
             if time_of(&self.bytes) < before_us {
                 newest_us = newest_us.max(time_of(&self.bytes));
                 self.sender = None;
@@ -378,7 +385,7 @@ impl Receipts {
         self.move_horizon(door, kind, |it| it.forgotten_us = it.forgotten_us.max(newest_us))
     }
 
-    /// Takes in a record about clients from the shard that gives some of its keys to this one.
+    /// Merges a client dedup record or horizon from a migration's source shard.
     pub(crate) fn merge(&mut self, door: &mut Door<'_>, name: &[u8], value: &[u8]) -> Result<()> {
         let (kind, time_us) = (SenderKind::Client, time_of(value));
         let Some(sender) = sender_in(kind, name) else {
@@ -397,7 +404,7 @@ impl Receipts {
     }
 }
 
-/// The sender whose receipt has this name.
+/// Extracts the sender from a dedup record's name.
 pub(crate) fn sender_in(kind: SenderKind, name: &[u8]) -> Option<u64> {
     name.strip_prefix(kind.tag())?.try_into().ok().map(u64::from_le_bytes)
 }

@@ -1,5 +1,5 @@
-//! The rules of a database with a root block, whatever the command: whether it may be used, its deadline, its limit,
-//! and what its leader has to do for it.
+//! Rules that apply to every command on a database with a root block: existence, writability, TTL,
+//! memory limit and maintenance scheduling.
 
 use cairn_protocol::command::spec::{Shards, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -12,16 +12,17 @@ use crate::keyspace::backlog;
 use crate::keyspace::names::name_of;
 use crate::keyspace::tenants::WEIGH_WITHIN_MS;
 
-/// A use in the log stands for the reads in this part of the database's time to live. A later read waits until its own
-/// use is there. Reads are noted in the background from half that time on, so those of a busy database never wait.
+/// A logged access covers reads for the database's TTL divided by this. A later read waits until
+/// its own access is logged. Accesses are logged in the background after half that interval, so
+/// reads of a busy database never wait.
 pub(crate) const TTL_PARTS: u64 = 10;
-/// An index that lacks room for its next keys is looked at again after so long.
+/// Retry delay for a backfill that is out of space.
 const PUT_OFF_MS: u64 = 1000;
-/// Reads of a database without a deadline are noted once in this time.
+/// Interval for logging reads of a database without a TTL.
 const NOTED_EVERY_MS: u64 = 60_000;
 
-/// The refusal of a snapshot or a branch that is not there. No write makes one anew, or a client that holds an old
-/// number would go on as if the keys had been deleted.
+/// Returns an error for a missing snapshot or branch. Writes never recreate one, or a client with a
+/// stale number would continue as if the keys had been deleted.
 pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
     if db.member() < Db::CLASSIC || database::is_hidden(db.0) {
         return if database::is_allocated(db.0) { check_named(view, db) } else { Ok(None) };
@@ -38,7 +39,7 @@ pub(crate) fn check_exists(view: &View<'_>, db: Db) -> Result<Option<WireError>,
     }))
 }
 
-/// The refusal of an allocated number that no name has.
+/// Returns an error for an allocated number that has no name.
 fn check_named(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
     let is_gone = view.role(db)?.is_none() && name_of(view, db)?.is_none();
     Ok(is_gone.then(|| {
@@ -49,7 +50,7 @@ fn check_named(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError>
     }))
 }
 
-/// The refusal of a write to that database.
+/// Returns an error if the database is not writable.
 pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError>, StoreError> {
     if db.member() >= Db::CLASSIC && view.role(db)? == Some(Role::Snapshot) {
         // READONLY would make clients look for another master.
@@ -60,13 +61,14 @@ pub(crate) fn check_writable(view: &View<'_>, db: Db) -> Result<Option<WireError
     check_exists(view, db)
 }
 
-/// Whether a command is about the database that its client has selected.
+/// Whether a command operates on the client's selected database.
 pub(crate) fn is_about_selected(spec: &Spec) -> bool {
     let is_for_all = spec.space == Space::All || spec.shards == Shards::Together;
     !spec.is_upkeep() && !is_for_all && !matches!(spec.id, CommandId::DbList | CommandId::SwapDb)
 }
 
-/// Whether a command may use its database and write nothing, so that the log does not learn of the use by itself.
+/// Whether a command may access its database without writing, so that the access is not logged
+/// implicitly.
 pub fn may_use_by_reading(spec: &Spec) -> bool {
     match spec.answered_by {
         AnsweredBy::Write => false,
@@ -76,18 +78,19 @@ pub fn may_use_by_reading(spec: &Spec) -> bool {
     }
 }
 
-/// When a database goes that was last used at `used_ms`. Reads in the first tenth of its time are not in the log.
+/// Returns the expiry time of a database last accessed at `used_ms`. Adds a tenth of the TTL,
+/// during which reads may be unlogged.
 pub(crate) fn deadline_ms(used_ms: u64, ttl_ms: u64) -> Option<u64> {
     (ttl_ms > 0).then(|| used_ms.saturating_add(ttl_ms).saturating_add(ttl_ms / TTL_PARTS))
 }
 
-/// Whether a read at `now_ms` is to be noted in the log.
+/// Whether a read at `now_ms` should be logged.
 pub(crate) fn is_use_due((used_ms, ttl_ms): (u64, u64), now_ms: u64) -> bool {
     let every_ms = if ttl_ms > 0 { ttl_ms / TTL_PARTS / 2 } else { NOTED_EVERY_MS };
     now_ms > used_ms.saturating_add(every_ms)
 }
 
-/// Before a read: its refusal, or None. Notes the use of the database for the leader.
+/// Records a database access for the leader and returns the read's rejection, if any.
 pub(crate) fn before_read(
     cx: &super::ReadContext<'_>,
     spec: &Spec,
@@ -109,21 +112,21 @@ pub(crate) fn before_read(
     check_exists(&cx.view, cx.db)
 }
 
-/// A database, and the first of its family if that is another.
+/// Yields `db`, then its family's first database if different.
 pub(crate) fn with_family(db: Db) -> impl Iterator<Item = Db> {
     std::iter::once(db).chain((db.member() > 0).then(|| db.family()))
 }
 
-/// Has a database be due when its leader next has something to do for it.
+/// Schedules a database's next maintenance.
 pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(), StoreError> {
     let view = store.view().knowing(db);
     let Some(facts) = view.facts(db)?.filter(|it| it.role != Role::Base) else { return Ok(()) };
-    // Rules may outlive the deadline. Where nothing else is left, the next write starts the time again.
+    // Rules may survive expiry. If nothing else remains, the next write restarts the TTL.
     let has_limit = view.facts(db.family())?.is_some_and(|first| first.rules.limit_bytes > 0);
     let has_only_rules = view.family_bytes(db)? == 0 && view.relatives(db)?.0 == 0 && has_limit;
     let mut times =
         vec![deadline_ms(facts.used_ms, facts.rules.ttl_ms).filter(|_| !has_only_rules)];
-    // A period that has begun stays due until the leader has seen to it.
+    // A started period stays due until the leader has handled it.
     let seen_ms = view.due_ms(db)?.map_or(u64::MAX, |due_ms| due_ms - 1).min(store.clock_ms());
     times.push(facts.rules.schedule.next_after(seen_ms));
     if db.member() == 0 && view.history(db)?.unweighed_bytes() > 0 {
@@ -131,13 +134,13 @@ pub(crate) fn renew(store: &mut Store, indexes: &IndexCache, db: Db) -> Result<(
     }
     let is_snapshot = facts.role == Role::Snapshot;
     if db.is_in_table() && !is_snapshot {
-        // Damage is told by whoever reclaims: the database stays due for that.
+        // On corruption the database stays due, so that active expiry reports it.
         let of_fields = view.deadline_of_fields(db, 0).map(|first| first.map(|it| it.ms()));
         times.extend([view.first_deadline_ms(db), of_fields].map(|ms| ms.unwrap_or(Some(0))));
     }
     if db.is_in_table() && (!is_snapshot || store.has_fourth_engine()) {
         times.push(backlog::waits(indexes, &view, db).then(|| {
-            // An index without room must not keep other databases from their turn.
+            // A backfill that is out of space must not starve other databases.
             let is_put_off = store.has_fourth_engine() && !backlog::has_room(store, db);
             if is_put_off { store.clock_ms() + PUT_OFF_MS } else { 0 }
         }));

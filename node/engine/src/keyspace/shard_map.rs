@@ -1,5 +1,4 @@
-//! The map of the shards, as the first shard of a cluster keeps it for all nodes: a string in the hidden
-//! database.
+//! The shard map, stored for all nodes as a string in the first shard's hidden database.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
@@ -9,9 +8,9 @@ use cairn_store::{Db, View};
 
 use crate::keyspace::system::SHARD_MAP;
 
-/// The map; None while one shard has all keys, or when it is of a build that says more than this one reads.
+/// Returns the shard map; None if the data is unsharded or the map's format is too new.
 pub fn read_shard_map(view: &View<'_>) -> Option<ShardMap> {
-    // Damage is told by whoever scrubs.
+    // The scrubber reports any corruption.
     let record = view.get(Db::STAGE, &view.key(SHARD_MAP)).ok()??;
     decode_shard_map(&record.value().to_vec().ok()?)
 }
@@ -21,7 +20,7 @@ pub fn decode_shard_map(value: &[u8]) -> Option<ShardMap> {
     ShardMap::decode(str::from_utf8(value).ok()?).ok()
 }
 
-/// Appends the operation that puts `map` in the place of the one before it.
+/// Appends the operation that replaces the previous revision with `map`.
 pub fn encode_shard_map(out: &mut Vec<u8>, map: &ShardMap) {
     let text = map.encode();
     encode_op(

@@ -1,4 +1,4 @@
-//! Long arguments that have come ahead of their command.
+//! Large arguments, staged ahead of their command.
 
 use cairn_protocol::op::OpRef;
 use cairn_protocol::resp::Argv;
@@ -8,7 +8,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::values::string;
 
-/// Runs a command some of whose arguments were staged, and drops the stages whatever comes of it.
+/// Runs a command with staged arguments, then drops the stages regardless of the outcome.
 pub(crate) fn apply_staged(
     cx: &mut WriteContext<'_>,
     op: &OpRef<'_>,
@@ -47,7 +47,7 @@ pub(crate) fn drop_stages(cx: &mut WriteContext<'_>, op: &OpRef<'_>) -> Outcome 
     Ok(())
 }
 
-/// The staged arguments in one piece each; `None` where an argument was not staged.
+/// Returns a contiguous copy of each staged argument, and `None` for the others.
 fn staged_arguments(cx: &WriteContext<'_>, op: &OpRef<'_>) -> Outcome<Vec<Option<Vec<u8>>>> {
     let argv = op.argv();
     (0..argv.len())
@@ -64,7 +64,7 @@ fn staged_arguments(cx: &WriteContext<'_>, op: &OpRef<'_>) -> Outcome<Vec<Option
         .collect()
 }
 
-/// What a client is told whose argument was dropped half-way, as after a change of leader.
+/// The error for a staged argument that was dropped midway, as after a leader change.
 pub const LOST_STAGE: &str =
     "TRYAGAIN a large argument got lost on its way: send the command again";
 

@@ -1,4 +1,4 @@
-//! Changing the stream at a key, whatever its form, and the step from one form to the other.
+//! Stream updates, including conversion from packed to tree form.
 
 use cairn_store::{Encoding, Key, Meta, Store, Type};
 
@@ -7,15 +7,15 @@ use crate::base::failure::Outcome;
 use crate::values::members::Stop;
 use crate::values::stream::{self, Stream, StreamEdit};
 
-/// A stream made where there is none.
+/// Metadata of a new stream.
 const FRESH: Meta = Meta { ty: Type::Stream, encoding: Encoding::Stream, deadline_ms: None };
 
-/// What a change to a stream may add to the content.
+/// How a stream update is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Growth {
-    /// So much, counted as in trees: it is refused where there is no room.
+    /// Reserves this many bytes, counted in tree form, or fails.
     Asked(u64),
-    /// Something, or nothing, which is never refused.
+    /// May grow the stream, but is never rejected.
     Unasked,
 }
 
@@ -30,7 +30,7 @@ impl<'a> ReadContext<'a> {
 }
 
 impl WriteContext<'_> {
-    /// What `read` makes of the stream at the key, if the key exists now.
+    /// Calls `read` with the stream at the key, if the key exists now.
     pub(crate) fn read_stream<T>(
         &mut self,
         key: &Key<'_>,
@@ -39,9 +39,9 @@ impl WriteContext<'_> {
         self.find_in(self.db, key, |view, record| read(&Stream::of(view, record)?))
     }
 
-    /// Changes the stream at a key, which is made where there is none, and stays when it has no entries.
-    /// `change` returns its result and whether it changed anything that somebody is to be told of; it
-    /// starts over on trees when the packed form is full, or has none of what it asks for.
+    /// Updates a stream, creating it if missing and keeping it if empty. `change` returns its
+    /// result and whether to notify. It is rerun on trees if the packed form overflows or does not
+    /// support the change.
     pub(crate) fn change_stream<T>(
         &mut self,
         key: &Key<'_>,
@@ -74,7 +74,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// The change that the packed form had no room for, made on trees of what was there before.
+    /// Converts a packed stream to trees and reruns the change.
     #[cold]
     fn outgrow_stream<T>(
         &mut self,
@@ -82,7 +82,7 @@ impl WriteContext<'_> {
         growth: Growth,
         mut change: impl FnMut(&mut StreamEdit<'_, '_>) -> Result<(T, bool), Stop>,
     ) -> Outcome<T> {
-        // What the attempt left in the buffer is of no use.
+        // Discard the failed attempt's buffer.
         let mut buf = stream::empty();
         let meta = self.hold_packed(key, Type::Stream, &mut buf)?.map_or(FRESH, |(meta, ..)| meta);
         let own = Store::cost(key.bytes.len(), 0) + Store::list_cost();

@@ -1,4 +1,4 @@
-//! Making strings, out of arguments and out of what was staged for them.
+//! Creates strings from inline or staged arguments.
 
 use std::ops::Range;
 
@@ -11,11 +11,11 @@ use crate::base::failure::Outcome;
 use crate::keyspace::system;
 use crate::values::string;
 
-/// Bytes of a long string that are made at once: whole chunks, so that none is written twice.
+/// Bytes of a large string built per step: whole store chunks, so that none is written twice.
 pub(crate) const PIECE_BYTES: u64 = 64 * CHUNK_BYTES as u64;
 
 impl WriteContext<'_> {
-    /// Makes the key a string, whatever it was.
+    /// Replaces the key with a string.
     #[inline(always)]
     pub(crate) fn put_string(
         &mut self,
@@ -28,8 +28,8 @@ impl WriteContext<'_> {
         self.put(key, Meta { ty: Type::String, encoding, deadline_ms }, value)
     }
 
-    /// Makes the key a string with the value that is argument `position`, or was staged for it. A
-    /// deadline that has passed deletes the key instead.
+    /// Sets the key to the inline or staged argument at `position`. A past expiry time deletes the
+    /// key instead.
     #[inline(always)]
     pub(crate) fn set_string(
         &mut self,
@@ -49,7 +49,7 @@ impl WriteContext<'_> {
         self.put_string(key, value, string::encoding_of(value), deadline_ms)
     }
 
-    /// Takes a staged value over. A short one is set like any other, for its encoding's sake.
+    /// Adopts a staged value. A small one is copied instead, to get the right encoding.
     fn adopt_string(&mut self, key: &Key<'_>, id: &[u8], deadline_ms: Option<u64>) -> Outcome {
         let stage = self.key(id);
         let Some(record) = self.store.get(Db::STAGE, &stage)? else {
@@ -63,8 +63,8 @@ impl WriteContext<'_> {
         self.adopt(&stage, key, Meta { ty: Type::String, encoding: Encoding::Raw, deadline_ms })
     }
 
-    /// Makes the key a long string, a piece at a time and where nobody sees it: the key may be one of those that it is
-    /// made of.
+    /// Builds a large string in chunks in a scratch record, then moves it to the key, which may be
+    /// one of the inputs.
     pub(crate) fn put_pieces(
         &mut self,
         key: &Key<'_>,
@@ -76,7 +76,7 @@ impl WriteContext<'_> {
         while start < len {
             let end = len.min(start + PIECE_BYTES);
             let bytes = piece(self, start..end)?;
-            // One that is not written reads as zeros, and takes no room.
+            // An unwritten chunk reads as zeros and uses no space.
             if end == len || bytes.iter().any(|byte| *byte != 0) {
                 self.store.write_record(&growing, start, &bytes)?;
             }

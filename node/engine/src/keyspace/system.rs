@@ -1,18 +1,18 @@
-//! The cluster's own records. They lie in a database that no client sees, and each is known by how its name begins.
+//! System records. They are stored in a hidden database and identified by name prefix.
 //!
-//! | record | who owns it | after a rollback | in every shard | swept |
+//! | record | owner | after a rollback | shards | garbage-collected |
 //! |---|---|---|---|---|
-//! | long arguments, and operations, on their way | `routing::staging`, `shard::replica::proposing` | gone | no | when nobody names them |
-//! | artifacts that are being sealed | `server::connection::awaited::artifacts` | gone | no | as long arguments are |
-//! | what BITOP makes piece by piece | `keyspace::strings` | gone | no | it never outlives its command |
-//! | users | `server::acl` | as they were before it | the first | no |
-//! | scripts and functions, but for tenants' | `rehearsal::scripts` | those of the snapshot | yes | no |
-//! | the numbers that snapshots and branches have had | `member_numbers` | as they were before it | each its own | no |
-//! | the names of databases | `names` | as they were before it | each its own | some minutes after their databases |
-//! | receipts | `receipts` | as they were before it | each its own | after two minutes |
-//! | the map of the shards | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
-//! | which keys the shard has | `units` | those of the snapshot: no keys move while there is one | each its own | no |
-//! | the highest fencing token | `entry::fence` | that of the rollback | each its own | no |
+//! | staged arguments and operations | `routing::staging`, `shard::replica::proposing` | deleted | local | when unreferenced |
+//! | artifacts being sealed | `server::connection::awaited::artifacts` | deleted | local | like staged arguments |
+//! | BITOP's partial result | `keyspace::strings` | deleted | local | never outlives its command |
+//! | users | `server::acl` | unchanged | the first | no |
+//! | scripts and functions, except tenants' | `rehearsal::scripts` | restored | all | no |
+//! | numbers assigned to snapshots and branches | `member_numbers` | unchanged | per shard | no |
+//! | database names | `names` | unchanged | per shard | some minutes after their databases |
+//! | dedup records | `receipts` | unchanged | per shard | after two minutes |
+//! | the shard map | `shard_map` | the first shard has no snapshots once there is a map | the first | no |
+//! | unit ownership | `units` | restored; no keys migrate while a snapshot exists | per shard | no |
+//! | the highest fencing token | `entry::fence` | the rollback's token | per shard | no |
 
 use std::sync::Arc;
 
@@ -20,39 +20,39 @@ use cairn_protocol::once::SenderKind;
 use cairn_protocol::slot::slot_of;
 use cairn_store::{Db, Record, View, cursor_at};
 
-/// How names begin that say who may do what.
+/// Name prefix of ACL records.
 pub const USERS: &[u8] = b"{acl}";
-/// The same of scripts and functions.
+/// Name prefix of scripts and functions.
 pub const SCRIPTS: &[u8] = b"{script}";
-/// The same of the numbers that snapshots and branches have had.
+/// Name prefix of snapshot and branch number records.
 pub(crate) const NUMBERS: &[u8] = b"{numbers}";
-/// The same of the names of databases.
+/// Name prefix of database name directories.
 pub(crate) const NAMES: &[u8] = b"{names}";
-/// An empty record among those says that the shard has had a tenant.
+/// An empty marker record: the shard has had a tenant.
 pub(crate) const HAS_TENANTS: &[u8] = b"{names}tenants";
-/// Under which name the map of the shards lies.
+/// Name of the shard map record.
 pub const SHARD_MAP: &[u8] = b"{cluster}shards";
-/// Under which name lies which keys the shard has.
+/// Name of the unit ownership record.
 pub(crate) const UNITS: &[u8] = b"{units}";
 /// The name of the record with the highest fencing token.
 pub(crate) const FENCE: &[u8] = b"{fence}";
-/// Under which name a value grows that becomes a key's.
+/// Name of the scratch record in which a large value is built.
 pub(crate) const GROWING: &[u8] = b"result of BITOP";
 
 /// A kind of record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SystemRecord {
-    /// A long argument or an operation that was sent ahead, by its number.
+    /// A staged argument or operation, by ID.
     Staged(u64),
     /// The users and their permissions.
     Users,
     /// A script or a function.
     Script,
-    /// Numbers that snapshots and branches have had.
+    /// Numbers assigned to snapshots and branches.
     Numbers,
     /// The names of one slot's databases.
     Names,
-    /// The replies to a sender's newest request.
+    /// A sender's dedup record.
     Receipt,
     /// Anything else.
     Other,
@@ -78,7 +78,7 @@ impl SystemRecord {
         }
     }
 
-    /// Whether a rollback leaves it as it is now, and brings back none of the snapshot's.
+    /// Whether a rollback keeps the current records instead of restoring the snapshot's.
     pub(crate) fn outlives_rollback(self) -> bool {
         matches!(
             self,
@@ -89,28 +89,29 @@ impl SystemRecord {
         )
     }
 
-    /// Whether a rollback deletes it: nobody will name it any more.
+    /// Whether a rollback deletes it, because nothing will reference it again.
     pub(crate) fn ends_with_rollback(self) -> bool {
         matches!(self, SystemRecord::Staged(_))
     }
 
-    /// Whether all shards have it, so that a new one is told of it.
+    /// Whether all shards store it, so that it must be copied to a new shard.
     #[must_use]
     pub fn is_shared(self) -> bool {
         self == SystemRecord::Script
     }
 }
 
-/// With more users, directories of names or receipts than this, a walk through the other records passes over their slot.
+/// Scans for other records skip a slot of users, directories or dedup records that is larger than
+/// this.
 const WALKED_MAX: u64 = 10_000;
 
-/// How many users there are, and a few more.
+/// Returns a slight overestimate of the number of users.
 pub fn count_users(view: &View<'_>) -> u64 {
     view.slot_len(Db::STAGE, slot_of(USERS)).unwrap_or(0)
 }
 
-/// Shows `visit` the system records until it returns false. It may not be shown those, nor the rare staged
-/// argument that lies in one of their slots.
+/// Visits system records until `visit` returns false. May skip users, directories and dedup
+/// records, and the rare staged argument in one of their slots.
 ///
 /// # Errors
 /// As [`View::scan`].
@@ -136,7 +137,7 @@ pub fn scan_but_users<'a>(
     Ok(())
 }
 
-/// A string of a hidden database. Damage is told by whoever scrubs.
+/// Reads a string from a hidden database. Corruption is left for the scrubber to report.
 pub(crate) fn read(view: View<'_>, db: Db, name: &[u8]) -> Option<Arc<[u8]>> {
     let record = view.get(db, &view.key(name)).ok()??;
     record.value().to_vec().ok().map(Arc::from)

@@ -1,8 +1,9 @@
-//! The bytes that a tenant's limit counts, and the parts of a tenant that outlive its data.
+//! Tenant memory accounting, and tenant state that outlives the data.
 //!
-//! Replicas differ in the blocks that snapshots and branches keep. So the leader [weighs](View::weigh) this *history*,
-//! and puts the result into the log. Until then all replicas count the bytes that writes may have replaced. That count
-//! is far too high for a key that is written often, and so only stops a tenant who would outrun the leader.
+//! The blocks retained by snapshots and branches, the *history*, differ between replicas. So the
+//! leader [measures](View::weigh) them and logs the result. Until then, replicas count the bytes
+//! that writes may have replaced. That greatly overestimates frequently written keys, so it only
+//! serves to stop a tenant that outpaces the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,25 +16,25 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::names::name_of;
 use crate::keyspace::system::HAS_TENANTS;
 
-/// A history that has changed is due after so long. A new leader learns of it that way.
+/// Delay until a changed history is due for measurement. The schedule also informs a new leader.
 pub(crate) const WEIGH_WITHIN_MS: u64 = 1000;
 
-/// The families of tenants that the leader has to look at again. No decision of a replica depends on them.
+/// The leader's tenant bookkeeping. Replicated decisions never depend on it.
 #[derive(Debug, Default)]
 pub(crate) struct TenantNotes {
-    /// Their history has changed.
+    /// Tenants whose history has changed.
     pub(crate) unweighed: BTreeSet<Db>,
-    /// Their size has changed since eviction has looked; None if it has to look at all.
+    /// Tenants resized since eviction last checked; None if all must be checked.
     pub(crate) resized: Option<BTreeSet<Db>>,
-    /// The sizes that it saw.
+    /// The sizes that eviction last saw.
     pub(crate) sizes: BTreeMap<Db, Size>,
-    /// The sum of those.
+    /// The sum of `sizes`.
     pub(crate) sum: Size,
     /// The tenants that have keys to evict, by their bytes.
     pub(crate) evictable: BTreeSet<(u64, Db)>,
 }
 
-/// A tenant's part of the table's sums.
+/// A tenant's share of the database table's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) bytes: u64,
@@ -49,29 +50,31 @@ impl TenantNotes {
     }
 }
 
-/// All that a tenant's memory limit counts in its shard. Damage is told by whoever scrubs.
+/// Returns the bytes charged to a tenant's quota in its shard. Corruption is left for the scrubber
+/// to report.
 pub fn tenant_bytes(view: &View<'_>, db: Db) -> u64 {
     held_bytes(view, db).unwrap_or(0)
 }
 
-/// All that the limit of any family counts.
+/// Returns the bytes charged to a family's quota.
 pub(crate) fn held_bytes(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let view = view.knowing(db.family());
     Ok(view.live_bytes(db)?.saturating_add(view.history(db)?.weighed_bytes))
 }
 
-/// The bytes that a history counts as when a write is admitted.
+/// Returns the history size assumed for admission.
 pub(crate) fn presumed_bytes(history: &History, limit_bytes: u64) -> u64 {
     let doubted_bytes = history.unweighed_bytes().saturating_sub(limit_bytes / 2);
     history.weighed_bytes.saturating_add(doubted_bytes).min(history.bytes_max)
 }
 
-/// Whether a family evicts beside such a history. A key that a snapshot has gives no room, so all keys would go.
+/// Whether a family with this much history may evict. Evicting a key retained by a snapshot frees
+/// nothing, so a large history would evict every key.
 pub(crate) fn may_evict(history_bytes: u64, limit_bytes: u64) -> bool {
     history_bytes <= limit_bytes / 2
 }
 
-/// [`History::bytes_max`] as it is now.
+/// Recomputes [`History::bytes_max`].
 pub(crate) fn history_bytes_max(view: &View<'_>, db: Db) -> Result<u64, StoreError> {
     let mut sum = 0u64;
     for (db, facts) in view.family(db)?.into_iter().filter(|(_, it)| it.role != Role::Plain) {
@@ -102,7 +105,7 @@ pub(crate) fn rules_of_all(view: &View<'_>) -> Result<BTreeMap<Db, Rules>, Store
 }
 
 impl WriteContext<'_> {
-    /// Takes a leader's weighing, unless a later one is known.
+    /// Records the leader's history measurement, unless a later one exists.
     pub(crate) fn note_weight(&mut self, weighed_bytes: u64, weighed_at: u64) -> Outcome {
         let history = self.store.view().history(self.db)?;
         let weighed_at = if self.is_arriving { history.weighed_at } else { weighed_at };
@@ -114,7 +117,7 @@ impl WriteContext<'_> {
         Ok(())
     }
 
-    /// Deletes all databases, but for the rules and scripts of tenants.
+    /// Deletes all databases, except tenants' rules and scripts.
     pub(super) fn forget_all_but_tenants(&mut self) -> Outcome {
         let mut all = Vec::new();
         self.store.view().databases(0, &mut |db, view| {
@@ -126,7 +129,7 @@ impl WriteContext<'_> {
             }
             Ok(true)
         })?;
-        // Relatives go before the first of their family.
+        // Delete a family's other databases before its first.
         for (db, stays) in all.into_iter().rev() {
             if stays {
                 let History { replaced_bytes, .. } = self.store.view().history(db)?;
@@ -141,7 +144,8 @@ impl WriteContext<'_> {
         Ok(Db::classic().try_for_each(|db| self.store.inner.drop_db(db))?)
     }
 
-    /// After a rollback of all data: tenants get the rules that they had `before` it, and deleted ones go again.
+    /// After a full rollback, restores the tenants' rules from `before` and removes resurrected
+    /// tenants.
     pub(crate) fn keep_tenants(&mut self, mut before: BTreeMap<Db, Rules>) -> Outcome {
         for db in rules_of_all(&self.store.view())?.into_keys() {
             match name_of(&self.store.view(), db)? {

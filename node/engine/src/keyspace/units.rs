@@ -1,13 +1,13 @@
-//! Which keys the shard has: where data are spread, slots of database 0 and whole databases go from shard to
-//! shard.
+//! Unit ownership. A unit, either a slot of database 0 or whole databases, migrates between shards
+//! as one.
 //!
-//! What a shard has is part of its state, and each operation is held against it when it is applied. So there
-//! is one shard at any time that executes an operation on a key, whatever its callers believe.
+//! Ownership is replicated state and is checked when each operation is applied. So at most one
+//! shard executes operations on a key at any time, even if callers have stale routes.
 //!
-//! A unit on its way is *awaited* where it goes, and filled there by transactions that name the attempt
-//! ([`encode_put`]). Then it is *given* away where it was: from there on nobody has it. What had changed
-//! meanwhile follows, and it is *taken*. Who gives may begin anew at any time, with another attempt: what is
-//! still on its way from an earlier one is refused.
+//! A migrating unit is first *awaited* at the target, and filled by transactions tagged with the
+//! attempt number ([`encode_put`]). The source then marks it *given*, after which no shard serves
+//! it. The remaining changes are copied, and the target *takes* it. The source may restart with a
+//! new attempt at any time; late writes from earlier attempts are rejected.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, databases};
@@ -20,21 +20,21 @@ use cairn_store::{Db, Record, StoreError, View, cursor_at};
 
 use crate::keyspace::system::UNITS;
 
-/// Bytes of a run there: first unit, last unit, how it stands, and a number that belongs to that.
+/// Encoded size of a range: first unit, last unit, state, and the state's argument.
 const RUN_BYTES: usize = 13;
 
-/// How a unit stands.
+/// A unit's ownership state on this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holding {
-    /// It is elsewhere.
+    /// Not owned.
     Nothing,
-    /// It is here.
+    /// Owned.
     Own,
-    /// It was here, and this shard is to have it, or has it already.
+    /// Handed over to the given shard, which may not have taken it yet.
     Given(ShardId),
-    /// It comes here, in the attempt of that number.
+    /// Being imported, in the given attempt.
     Awaited(u64),
-    /// It is here, and clients wait until all shards have done something at one moment.
+    /// Owned, but clients are blocked during an atomic cluster-wide operation.
     Still,
 }
 
@@ -60,20 +60,20 @@ impl Holding {
         }
     }
 
-    /// Whether something may lie here that no client is to see.
+    /// Whether the shard may store keys of the unit that clients must not see.
     fn is_hidden(self) -> bool {
         matches!(self, Holding::Given(_) | Holding::Awaited(_))
     }
 }
 
-/// How all units stand.
+/// The ownership state of all units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Units {
-    /// Every unit once, in order; empty while all are here.
+    /// Sorted ranges covering every unit; empty if all are owned.
     runs: Vec<(Run, Holding)>,
 }
 
-/// All of them are here.
+/// Ownership of all units.
 pub(crate) static ALL: Units = Units { runs: Vec::new() };
 
 impl Units {
@@ -84,10 +84,10 @@ impl Units {
         }
     }
 
-    /// What a shard keeps; `unknown` is how all stand where it keeps nothing yet.
+    /// Loads the stored ownership, defaulting all units to `unknown`.
     pub(crate) fn read(view: &View<'_>, unknown: Holding) -> Units {
         let unread = || Units::of_all(unknown);
-        // Damage is told by whoever scrubs: what cannot be read is served by nobody.
+        // If the record is corrupt, serve nothing. The scrubber reports it.
         let Ok(found) = view.get(Db::STAGE, &view.key(UNITS)) else {
             return Units::of_all(Holding::Nothing);
         };
@@ -117,18 +117,18 @@ impl Units {
         bytes
     }
 
-    /// Whether all are here.
+    /// Whether all units are owned.
     #[inline]
     pub fn has_all(&self) -> bool {
         self.runs.is_empty()
     }
 
-    /// Whether clients wait until all shards have done something at one moment.
+    /// Whether clients are blocked for an atomic cluster-wide operation.
     pub fn stand_still(&self) -> bool {
         self.runs.iter().any(|(_, holding)| *holding == Holding::Still)
     }
 
-    /// The same with all that is here standing still, or going on.
+    /// Returns a copy with all owned units paused or resumed.
     pub(crate) fn held(&self, is_held: bool) -> Units {
         let (from, to) = match is_held {
             true => (Holding::Own, Holding::Still),
@@ -138,19 +138,19 @@ impl Units {
         Units { runs: self.runs().map(change).collect() }.shorter()
     }
 
-    /// Every unit once, in order.
+    /// Returns sorted ranges covering every unit.
     pub fn runs(&self) -> impl Iterator<Item = (Run, Holding)> {
         let all = self.has_all().then_some((Run::ALL, Holding::Own));
         self.runs.iter().copied().chain(all)
     }
 
-    /// How a unit stands.
+    /// Returns a unit's state.
     pub fn of(&self, unit: Unit) -> Holding {
         let at = self.runs.partition_point(|(run, _)| run.last < unit);
         self.runs.get(at).map_or(Holding::Own, |(_, holding)| *holding)
     }
 
-    /// The first slot of database 0 behind this one that is not here; None where all are.
+    /// Returns the first unowned slot of database 0 at or after `slot`, if any.
     pub(crate) fn next_gap(&self, slot: u16) -> Option<u16> {
         let behind = self.runs.iter().filter(|(run, held)| {
             run.first.db() == 0 && run.last.get() >= slot && *held != Holding::Own
@@ -158,7 +158,7 @@ impl Units {
         behind.map(|(run, _)| run.first.get().max(slot)).next()
     }
 
-    /// Whether clients may see a key that lies here.
+    /// Whether clients may see a locally stored key.
     #[inline]
     pub(crate) fn shows(&self, db: Db, record: &Record<'_>) -> cairn_store::Result<bool> {
         if self.has_all() || db == Db::STAGE {
@@ -167,17 +167,17 @@ impl Units {
         Ok(matches!(self.of(Unit::of(db.0, &record.key()?)), Holding::Own | Holding::Still))
     }
 
-    /// The same of a database that lies on one shard.
+    /// Whether clients may see a database that is stored whole on one shard.
     pub fn shows_family(&self, db: Db) -> bool {
         matches!(self.of(Unit::of_family(db.0)), Holding::Own | Holding::Still)
     }
 
-    /// Whether keys may lie here that clients must not see.
+    /// Whether the shard may store keys that clients must not see.
     pub(crate) fn hides_keys(&self) -> bool {
         self.runs.iter().any(|(_, holding)| holding.is_hidden())
     }
 
-    /// How many keys of a database lie here that clients must not see.
+    /// Counts a database's locally stored keys that clients must not see.
     pub(crate) fn hidden_keys(&self, view: &View<'_>, db: Db) -> u64 {
         let hidden = self.runs.iter().filter(|(_, holding)| holding.is_hidden());
         let units = hidden.flat_map(|(run, _)| run.units()).filter(|unit| unit.db() == db.0);
@@ -185,7 +185,7 @@ impl Units {
         slots.map(|slot| view.slot_len(db, slot).unwrap_or(0)).sum()
     }
 
-    /// The same with other news of a run.
+    /// Returns a copy with `run` set to `holding`.
     pub(crate) fn with(&self, run: Run, holding: Holding) -> Units {
         let before = self.runs().filter(|(old, _)| old.first < run.first).map(|(old, had)| {
             let last = old.last.get().min(run.first.get() - 1);
@@ -199,7 +199,7 @@ impl Units {
         Units { runs }.shorter()
     }
 
-    /// Neighbours that stand alike as one run.
+    /// Merges adjacent ranges with the same state.
     fn shorter(self) -> Units {
         let mut runs: Vec<(Run, Holding)> = Vec::with_capacity(self.runs.len());
         for (run, holding) in self.runs {
@@ -215,23 +215,23 @@ impl Units {
     }
 }
 
-/// What is to become of units.
+/// An ownership transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnitsChange {
-    /// They come here, in the attempt of that number. The reply is 1 if they are here already, and 0 if they
-    /// are awaited now: whatever lay here of them is gone.
+    /// Starts the given import attempt and drops leftover keys. Replies 0, or 1 if the units are
+    /// already owned.
     Await(u64),
-    /// What follows in the same transaction fills them, in that attempt.
+    /// Marks the rest of the transaction as an import for the given attempt.
     Put(u64),
-    /// They are here now, complete. The reply is 1.
+    /// Completes the import and takes ownership. Replies 1.
     Take(u64),
-    /// They go to that shard: from here on nothing of them changes here. The reply is how many were here.
+    /// Hands the units to the given shard and stops changing them here. Replies with their count.
     Give(ShardId),
-    /// They have arrived where they went: what lies here of them is given up.
+    /// Drops the local keys once the target owns the units.
     Clear,
-    /// All that are here stand still: clients wait. The reply is 1.
+    /// Pauses all owned units, blocking clients. Replies 1.
     Hold,
-    /// They go on. The reply is 1, or 0 if they did already.
+    /// Resumes the units. Replies 1, or 0 if they were not paused.
     Release,
 }
 
@@ -248,7 +248,7 @@ impl UnitsChange {
         }
     }
 
-    /// What an operation asks for, and of which units.
+    /// Decodes a transition and its unit range.
     pub(crate) fn read(argv: Argv<'_>) -> Option<(UnitsChange, Run)> {
         let (kind, number) = argv.get(2)?.split_first()?;
         let number = u64::from_le_bytes(number.try_into().ok()?);
@@ -268,8 +268,8 @@ impl UnitsChange {
     }
 }
 
-/// Appends the operation that changes how units stand; `deadlines` is how many of the keys that it gives up
-/// have one, which is what its time grows with.
+/// Appends an ownership transition. `deadlines` is the number of dropped keys with a TTL, which
+/// determines its running time.
 pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: Run, deadlines: u64) {
     let (kind, number) = change.to_parts();
     let change = [&[kind][..], &number.to_le_bytes()].concat();
@@ -278,20 +278,20 @@ pub fn encode_units(out: &mut Vec<u8>, change: UnitsChange, run: Run, deadlines:
     encode_op(out, CommandId::InternalUnits, 0, Argv::from(&argv));
 }
 
-/// Appends what a transaction begins with that fills units which are awaited.
+/// Appends the first operation of an import transaction.
 pub fn encode_put(out: &mut Vec<u8>, attempt: u64, run: Run) {
     encode_units(out, UnitsChange::Put(attempt), run, 0);
 }
 
-/// Why a shard that has some of the keys alone cannot execute a command: it would change another database,
-/// or look at keys that its arguments only describe. None: it can.
+/// Returns an error if a command cannot run on sharded data, because it would change another
+/// database or access keys by pattern.
 pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError> {
     let unit = |db| (db != 0).then(|| Unit::of_family(db));
     let is_apart = |(_, other)| other != db && (unit(db).is_none() || unit(other) != unit(db));
     let why = match spec.id {
         CommandId::Sort | CommandId::SortRo if db == 0 => return describes_others(argv),
         CommandId::Select | CommandId::In => return None,
-        // Snapshots from before the data were spread can still be read and dropped.
+        // Snapshots that predate sharding can still be read and dropped.
         CommandId::DbSnapshots | CommandId::DbNumber | CommandId::DbDrop | CommandId::DbList => {
             return None;
         }
@@ -311,10 +311,10 @@ pub fn reaches_beyond(spec: &Spec, db: u64, argv: Argv<'_>) -> Option<WireError>
 const APART: &str =
     "each database from 1 on is whole on one of them, and may be on another than the next";
 
-/// The databases with a root block that move with these units, family by family.
+/// Returns the databases with a root block in these units, grouped by family.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when the table of databases is damaged.
+/// [`StoreError::Corrupt`] if the database table is corrupt.
 pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
     let mut all = Vec::new();
     view.databases(cursor_at(u64::from(run.first.get()), 0), &mut |db, _| {
@@ -325,7 +325,7 @@ pub fn databases_in(view: &View<'_>, run: Run) -> Result<Vec<Db>, StoreError> {
     Ok(all)
 }
 
-/// The refusal of a SORT that looks at keys which need not be in its key's slot.
+/// Returns an error if SORT's patterns could match keys outside its key's slot.
 fn describes_others(argv: Argv<'_>) -> Option<WireError> {
     let slot = slot_of(argv.get(1)?);
     let is_other = |at: usize| {
@@ -350,7 +350,7 @@ pub(crate) fn units_of(db: u64) -> (u16, u16) {
     if db == 0 { (0, SLOTS - 1) } else { (whole, whole) }
 }
 
-/// Whether runs of units have each unit of a database once.
+/// Whether the ranges cover each unit of a database exactly once.
 pub fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.sort_unstable();
     let (first, last) = units_of(db);
@@ -359,7 +359,7 @@ pub fn are_all(db: u64, mut runs: Vec<(u16, u16)>) -> bool {
     runs.iter().try_fold(first.into(), follows) == Some(u32::from(last) + 1)
 }
 
-/// The runs of a database's units that a shard answers for.
+/// Returns the ranges of a database's units that this shard serves.
 pub(crate) fn own_units(units: &Units, db: Db) -> Vec<(u16, u16)> {
     let (first, last) = units_of(db.0);
     let own = units.runs().filter(|(_, holding)| *holding == Holding::Own);

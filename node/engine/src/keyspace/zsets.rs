@@ -1,4 +1,4 @@
-//! Changing the sorted set at a key, whatever its form, and the step from one form to the other.
+//! Sorted set updates, including conversion from packed to tree form.
 
 use cairn_store::{Edit, Encoding, Key, Meta, Record, Store, Type, View};
 
@@ -11,18 +11,18 @@ use crate::values::zset::{
     Draft, Form, Member, ZSet, copy_of, encoding_of, kept_score, member_cost, pack, put_all, sort,
 };
 
-/// The way in which an edit treats a key that does not exist.
+/// How an update treats a missing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
     Create,
     Leave,
 }
 
-/// The facts that an edit needs to know beforehand.
+/// Parameters of a sorted set update.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ZSetPlan {
     pub(crate) missing: Missing,
-    /// The most that it adds to a tree. 0: it only removes, and is never refused.
+    /// Maximum growth in tree form. 0 marks a removal, which is never rejected.
     pub(crate) cost: u64,
 }
 
@@ -58,12 +58,11 @@ impl<T> Stored<T> {
 }
 
 impl WriteContext<'_> {
-    /// Runs `change` on the sorted set at a key; an empty one does not stay. `None` when there is no
-    /// key and it is not to be made.
+    /// Updates a sorted set, deleting it if it becomes empty. Returns `None` if the key is missing
+    /// and must not be created.
     ///
-    /// `settled` looks at a tree first: an answer means that nothing would change, and saves a copy of
-    /// the path. `change` is run again from the start when what it adds does not fit into the packed
-    /// form.
+    /// `settled` inspects a tree first; returning a result marks the update as a no-op and avoids
+    /// copying the path. `change` is rerun on a tree if the packed form overflows.
     pub(crate) fn change_zset<T>(
         &mut self,
         key: &Key<'_>,
@@ -123,7 +122,7 @@ impl WriteContext<'_> {
         Ok(done)
     }
 
-    /// Makes a tree of a packed set, and changes it.
+    /// Converts a packed sorted set to a tree and reruns the change.
     fn outgrow_zset<T>(
         &mut self,
         key: &Key<'_>,
@@ -142,8 +141,8 @@ impl WriteContext<'_> {
         Ok(done)
     }
 
-    /// Makes the key a sorted set of these members, which are all different, whatever it was. Of none
-    /// it makes no key.
+    /// Replaces the key with a sorted set of these distinct members, or deletes it if there are
+    /// none.
     pub(crate) fn put_zset(&mut self, key: &Key<'_>, mut members: Vec<Member>) -> Outcome {
         if members.is_empty() {
             if self.exists(key)? {

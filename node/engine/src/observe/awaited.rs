@@ -1,30 +1,29 @@
-//! Keys that somebody waits for: which of them have changed, and may hold something now.
+//! Tracks which keys with blocked clients have changed and may be ready.
 //!
-//! Like what is watched, none of it decides what an operation does: it is no part of the replicated
-//! state.
+//! Like watches, this never affects an operation's result and is not replicated.
 
 use std::collections::BTreeMap;
 
 use cairn_store::Db;
 use parking_lot::Mutex;
 
-/// A key's database and hash. Another key of the same hash is taken for it: whoever waits looks again.
+/// A key's database and hash. A collision only causes a spurious wakeup.
 pub type KeyId = (Db, u64);
 
-/// The keys that are waited for.
+/// The keys that clients are blocked on.
 #[derive(Debug, Default)]
 pub(crate) struct Awaited(Mutex<Keys>);
 
 #[derive(Debug, Default)]
 struct Keys {
     waited_for: BTreeMap<KeyId, Key>,
-    /// Those that have changed, in the order in which they first did.
+    /// Changed keys, in order of first change.
     changed: Vec<KeyId>,
 }
 
 #[derive(Debug, Default)]
 struct Key {
-    /// How many wait for it.
+    /// Number of blocked clients.
     waiters: usize,
     is_changed: bool,
 }
@@ -34,7 +33,7 @@ impl Awaited {
         self.0.lock().waited_for.entry(place).or_default().waiters += 1;
     }
 
-    /// False when nobody waits for it.
+    /// Removes a waiter. Returns false if there was none.
     pub(crate) fn remove(&self, place: KeyId) -> bool {
         let mut keys = self.0.lock();
         let Some(key) = keys.waited_for.get_mut(&place) else { return false };
@@ -55,7 +54,7 @@ impl Awaited {
         }
     }
 
-    /// Takes note that all keys of `db`, or of every database, may be others now.
+    /// Marks all keys of `db`, or of every database, as changed.
     pub(crate) fn touch_all(&self, db: Option<Db>) {
         let mut keys = self.0.lock();
         let Keys { waited_for, changed } = &mut *keys;
@@ -66,7 +65,7 @@ impl Awaited {
         }
     }
 
-    /// Those that have changed since the last call.
+    /// Returns the keys changed since the last call.
     pub(crate) fn take_changed(&self) -> Vec<KeyId> {
         let mut keys = self.0.lock();
         let changed = std::mem::take(&mut keys.changed);

@@ -1,4 +1,4 @@
-//! The observers of keys: watches, waiting clients, events, the record of use. None of it is replicated.
+//! Key observers: watches, blocked clients, events and access metadata. None of this is replicated.
 
 pub(crate) mod awaited;
 pub(crate) mod events;

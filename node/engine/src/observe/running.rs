@@ -1,4 +1,4 @@
-//! The script that takes long, for those who ask about it and cannot wait for its end.
+//! State of a long-running script, for commands that inspect or kill it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +8,7 @@ use cairn_protocol::resp::Argv;
 use cairn_store::Db;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The script that is being executed aside, if any.
+/// The script running on a background thread, if any.
 #[derive(Debug, Default)]
 pub struct Running {
     script: Mutex<Option<About>>,
@@ -17,7 +17,7 @@ pub struct Running {
 
 #[derive(Debug)]
 pub(crate) struct About {
-    /// Its function, or nothing.
+    /// The function name; empty for a plain script.
     pub(crate) name: Vec<u8>,
     pub(crate) command: Vec<Vec<u8>>,
     pub(crate) since_ms: u64,
@@ -25,14 +25,15 @@ pub(crate) struct About {
 }
 
 impl About {
-    /// Whether a client in `db` may know of it. Users that are bound to databases never ask from the databases 0 to 15.
+    /// Whether a client in `db` may see the script. Users bound to databases never select databases
+    /// 0 to 15.
     pub(crate) fn is_seen_from(&self, db: Db) -> bool {
         db.0 < database::CLASSIC || db.family() == self.db.family()
     }
 }
 
 impl Running {
-    /// A script begins, which its client has executed by this command.
+    /// Registers a script started by this command.
     pub fn begin(&self, (spec, db, argv): (&Spec, Db, Argv<'_>), now_ms: u64) {
         let is_function = matches!(spec.id, CommandId::FCall | CommandId::FCallRo);
         let name = argv.get(1).filter(|_| is_function).unwrap_or_default().to_vec();
@@ -44,18 +45,18 @@ impl Running {
         self.script.lock()
     }
 
-    /// It has ended.
+    /// Unregisters the script.
     pub fn end(&self) {
         *self.script.lock() = None;
         self.is_killed.store(false, Ordering::Release);
     }
 
-    /// Whether somebody wants it to end.
+    /// Whether a kill was requested.
     pub fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Acquire)
     }
 
-    /// Has it end, if there is one that a client in `db` may know of.
+    /// Requests a kill if a script is running and visible from `db`.
     pub fn kill(&self, db: Db) -> bool {
         let script = self.script.lock();
         let is_seen = script.as_ref().is_some_and(|about| about.is_seen_from(db));

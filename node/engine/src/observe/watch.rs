@@ -1,7 +1,7 @@
-//! Who wants to know when a key changes: WATCH.
+//! WATCH and key change notification.
 //!
-//! Writers tell of each key that they change. While nobody watches that is one look at a number;
-//! nothing here decides what an operation does, so it is no part of the replicated state.
+//! Writers report every changed key, which costs one counter check if there are no observers.
+//! Nothing here affects an operation's result, so it is not replicated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::base::expiry::{exists_at, has_passed};
 use crate::observe::awaited::{Awaited, KeyId};
 use crate::observe::events::{EventClasses, Events};
 
-/// What one client watches.
+/// One client's watched keys.
 #[derive(Debug, Default)]
 pub struct Watch {
     pub(crate) touched: AtomicBool,
@@ -28,10 +28,10 @@ pub struct Watch {
 /// Keys by name, as they were when the watch began.
 #[derive(Debug, Default)]
 struct Watched {
-    /// In which databases, with the name's hash.
+    /// Maps each name to its databases and hash.
     places: BTreeMap<Vec<u8>, Vec<(Db, u64)>>,
     count: usize,
-    /// When the first of those that existed expires.
+    /// Earliest expiry time of the keys that existed.
     deadline_ms: Option<u64>,
 }
 
@@ -46,8 +46,8 @@ impl Watch {
         self.len() == 0
     }
 
-    /// Whether a watched key was changed, or has expired by now. What operations that are not
-    /// applied yet will change, [`may_be_touched_by`](Self::may_be_touched_by) tells.
+    /// Whether a watched key has changed or expired. For unapplied operations, see
+    /// [`may_be_touched_by`](Self::may_be_touched_by).
     pub fn is_broken(&self, now_ms: u64) -> bool {
         self.touched.load(Ordering::Acquire) || has_passed(self.keys.lock().deadline_ms, now_ms)
     }
@@ -72,7 +72,7 @@ impl Watched {
         true
     }
 
-    /// Whether `op` names one of the keys, in whichever database, or means all there are.
+    /// Whether `op` names a watched key, in any database, or may change any key.
     fn concerned_by(&self, op: &OpRef<'_>) -> bool {
         let (spec, argv) = (op.command.spec(), op.argv());
         match spec.changes {
@@ -86,32 +86,32 @@ impl Watched {
     }
 }
 
-/// All that is watched, by database and hash.
+/// Watches by database and key hash.
 type ByKey = BTreeMap<(Db, u64), Vec<Arc<Watch>>>;
 
 /// The watches of all clients.
 #[derive(Debug, Default)]
 pub struct Watches {
-    /// How many keys are watched or waited for, and one more if somebody wants to be told of events: writers
-    /// look here first.
+    /// Number of watched and blocked-on keys, plus one if events have listeners. Writers check this
+    /// first.
     count: AtomicUsize,
     by_key: Mutex<ByKey>,
-    /// How many are waited for.
+    /// Number of blocked-on keys.
     awaited_count: AtomicUsize,
     awaited: Awaited,
-    /// What has happened to keys.
+    /// Keyspace events.
     pub events: Events,
 }
 
 impl Watches {
-    /// How many keys are watched, a key that several watch counted as often.
+    /// Returns the number of watched keys, counted once per watcher.
     pub fn len(&self) -> usize {
         let listeners = usize::from(self.events.wanted() != EventClasses::NONE);
         let awaited = self.awaited_count.load(Ordering::Relaxed);
         self.count.load(Ordering::Relaxed).saturating_sub(awaited + listeners)
     }
 
-    /// Has these events told from now on, and no others. Whoever calls this holds the shard's lock.
+    /// Sets the event classes to record. The caller must hold the shard's lock.
     pub fn listen(&self, wanted: EventClasses) {
         let _alone = self.by_key.lock();
         let before = self.events.set_wanted(wanted);
@@ -123,7 +123,7 @@ impl Watches {
         }
     }
 
-    /// Says who changes keys from now on, for who wants to be told; 0 is nobody in particular.
+    /// Sets the client that subsequent events are attributed to; 0 means none.
     #[inline]
     pub fn set_origin(&self, origin: u64) {
         if self.is_attended() {
@@ -131,14 +131,14 @@ impl Watches {
         }
     }
 
-    /// Whether anybody wants to know when a key changes.
+    /// Whether key changes have any observers.
     #[inline]
     pub(crate) fn is_attended(&self) -> bool {
-        // Exact, though relaxed: who begins to watch holds the shard's lock for reading.
+        // Relaxed suffices: observers register under the shard's read lock.
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether nobody watches anything.
+    /// Whether no keys are watched.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -151,14 +151,14 @@ impl Watches {
         }
     }
 
-    /// Ends a watch: it is then as a new one.
+    /// Unregisters a watch and resets it.
     pub fn remove(&self, watch: &Arc<Watch>) {
         let mut by_key = self.by_key.lock();
         let keys = std::mem::take(&mut *watch.keys.lock());
         for place in keys.places.into_values().flatten() {
             self.count.fetch_sub(1, Ordering::Relaxed);
             let Some(watchers) = by_key.get_mut(&place) else { continue };
-            // Once for each key: two keys of one hash put it there twice.
+            // Remove one entry per key: colliding keys each added one.
             if let Some(at) = watchers.iter().position(|other| Arc::ptr_eq(other, watch)) {
                 watchers.swap_remove(at);
             }
@@ -169,15 +169,15 @@ impl Watches {
         watch.touched.store(false, Ordering::Release);
     }
 
-    /// Has changes of a key noted for [`Watches::take_changed`], until as many have released it. Whoever
-    /// asks holds the shard's lock.
+    /// Tracks a key's changes for [`Watches::take_changed`], with reference counting. The caller
+    /// must hold the shard's lock.
     pub fn await_key(&self, place: KeyId) {
         self.awaited.add(place);
         self.awaited_count.fetch_add(1, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends that.
+    /// Releases one reference to a blocked-on key.
     pub fn release_key(&self, place: KeyId) {
         if self.awaited.remove(place) {
             self.count.fetch_sub(1, Ordering::Relaxed);
@@ -185,13 +185,12 @@ impl Watches {
         }
     }
 
-    /// Has a key that is waited for count as changed.
+    /// Marks a blocked-on key as changed.
     pub fn look_again(&self, place: KeyId) {
         self.awaited.touch(place);
     }
 
-    /// The keys that are waited for and have changed since the last call, in the order in which they
-    /// first did.
+    /// Returns the blocked-on keys changed since the last call, in order of first change.
     pub fn take_changed(&self) -> Vec<KeyId> {
         match self.awaited_count.load(Ordering::Relaxed) {
             0 => Vec::new(),
@@ -199,7 +198,7 @@ impl Watches {
         }
     }
 
-    /// Takes note of a changed key.
+    /// Signals a changed key.
     pub(crate) fn touch(&self, db: Db, hash: u64) {
         for watch in self.by_key.lock().get(&(db, hash)).into_iter().flatten() {
             watch.touched.store(true, Ordering::Release);
@@ -207,14 +206,14 @@ impl Watches {
         self.awaited.touch((db, hash));
     }
 
-    /// Takes note of a key that is gone because its time had come: for who watches it has not changed.
+    /// Signals the deletion of an expired key to blocked clients, but not to watches.
     pub(crate) fn touch_expired(&self, db: Db, hash: u64) {
         self.awaited.touch((db, hash));
     }
 
-    /// Takes note that keys of these units may change without anybody here hearing of it.
+    /// Signals that keys in these units may now change on another shard.
     pub(crate) fn touch_run(&self, run: Run) {
-        // Clients that wait for them are to wait elsewhere.
+        // Clients blocked on them must move to the new shard.
         self.awaited.touch_all(None);
         for watch in self.by_key.lock().values().flatten() {
             let goes = watch.keys.lock().places.iter().any(|(name, places)| {
@@ -227,7 +226,7 @@ impl Watches {
         self.events.note_all(None);
     }
 
-    /// Takes note that all there is may have changed.
+    /// Signals that any key may have changed.
     pub(crate) fn touch_every_one(&self) {
         self.awaited.touch_all(None);
         for watch in self.by_key.lock().values().flatten() {
@@ -236,8 +235,8 @@ impl Watches {
         self.events.note_all(None);
     }
 
-    /// Takes note that all keys of `db` go, and with SWAPDB those of `others` come instead. Only a
-    /// key that exists before or after counts as changed, as in Redis.
+    /// Signals that `db` is flushed, or replaced with `others` as by SWAPDB. As in Redis, only keys
+    /// that exist before or after count as changed.
     pub(crate) fn touch_all(
         &self,
         view: View<'_>,
@@ -248,7 +247,7 @@ impl Watches {
         if !self.is_attended() {
             return Ok(());
         }
-        // Where all keys go, who reads for a group finds that it is gone.
+        // Wake XREADGROUP clients, whose groups are gone.
         self.awaited.touch_all(Some(db));
         self.events.note_all(Some(db));
         let exists = |db, name: &[u8]| -> Result<bool, StoreError> {

@@ -1,7 +1,7 @@
-//! The definition of an index: which keys it covers, and which of their fields it has.
+//! Index definitions: the keys and fields that an index covers.
 //!
-//! A definition is kept as the arguments of its FT.CREATE, and read from them again: what clients may say is parsed in
-//! one place, and options of later versions need no other form.
+//! A definition is stored as its FT.CREATE arguments and reparsed on load. So there is one parser,
+//! and new options need no format change.
 
 mod options;
 mod rules;
@@ -20,12 +20,12 @@ use crate::query::text::tags::TagRules;
 use crate::query::text::terms::Analysis;
 use crate::query::text::words::TextVersion;
 
-/// Fields that an index may have: a posting names its field in one byte.
+/// Maximum fields per index, since a posting stores its field in one byte.
 pub(crate) const FIELDS_MAX: usize = 255;
-/// Stands between two fields where the name of the second would be read as an option of the first.
+/// Separates two fields when the second's name would parse as an option of the first.
 pub(crate) const SEAM: [&[u8]; 2] = [b"SCHEMA", b"ADD"];
 
-/// The first word of a definition with synonyms. Their lines are the second.
+/// The first argument of a definition with synonyms. The second holds their lines.
 const SYNONYMS: &[u8] = b"SYNONYMS";
 
 /// An index as FT.CREATE and FT.ALTER have defined it.
@@ -42,14 +42,14 @@ pub(crate) struct Definition {
     filter: Option<rules::Filter>,
     /// The lines of its [`Synonyms`].
     synonyms: Vec<u8>,
-    /// Keys that are there already are left out.
+    /// SKIPINITIALSCAN: existing keys are not indexed.
     pub(crate) skips_existing: bool,
     pub(crate) fields: Vec<Field>,
-    /// Builds before the fourth engine cannot read its words, for example for a [`SEAM`].
+    /// Builds before engine version 4 cannot parse it, for example because of a [`SEAM`].
     pub(crate) is_newer: bool,
 }
 
-/// Which type its keys have.
+/// The type of the indexed keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Hash,
@@ -70,13 +70,13 @@ impl Source {
 pub(crate) struct Field {
     /// Where it is in the key: a hash's field, or a path in a document.
     pub(crate) path: Vec<u8>,
-    /// The same, ready to be looked up.
+    /// The parsed path.
     pub(crate) place: Locator,
-    /// How queries name it.
+    /// The name used in queries.
     pub(crate) name: Vec<u8>,
     pub(crate) kind: Kind,
     pub(crate) sortable: bool,
-    /// SORTABLE UNF: as it stands, not in lower case.
+    /// SORTABLE UNF: values are not lowercased.
     pub(crate) unnormalised: bool,
     /// NOINDEX: it can be returned and sorted by, not searched.
     pub(crate) unindexed: bool,
@@ -132,15 +132,15 @@ impl Definition {
         self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
-    /// The field of this name, and its number.
+    /// Returns the position and definition of the named field.
     pub(crate) fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.name == name)
     }
 
-    /// A definition that was kept: the arguments of FT.CREATE, with those of each FT.ALTER behind them.
+    /// Decodes a stored definition: the FT.CREATE arguments followed by those of each FT.ALTER.
     ///
     /// # Errors
-    /// The definition comes from a newer build, or is damaged.
+    /// The definition is corrupt or comes from a newer build.
     pub(crate) fn decode(bytes: &[u8]) -> Outcome<Definition> {
         let Some(version) = text_version(bytes) else {
             return Err(Failure::reply(
@@ -154,21 +154,21 @@ impl Definition {
     }
 }
 
-/// The version of a definition that was kept.
+/// Returns the version of an encoded definition.
 pub(crate) fn text_version(bytes: &[u8]) -> Option<TextVersion> {
     [TextVersion::Ascii, TextVersion::Unicode]
         .into_iter()
         .find(|it| bytes.first() == Some(&(*it as u8)))
 }
 
-/// A definition as it is kept.
+/// Encodes a definition for storage.
 pub(crate) fn encode(arguments: Argv<'_>, version: TextVersion) -> Vec<u8> {
     let mut bytes = vec![version as u8];
     push(&mut bytes, arguments);
     bytes
 }
 
-/// Adds what was parsed by [`Definition::extend`]: fields stand last, so more of them may follow.
+/// Appends arguments parsed by [`Definition::extend`]. Fields come last, so more can be appended.
 pub(crate) fn push(bytes: &mut Vec<u8>, arguments: Argv<'_>) {
     for word in arguments.iter() {
         bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
@@ -176,7 +176,8 @@ pub(crate) fn push(bytes: &mut Vec<u8>, arguments: Argv<'_>) {
     }
 }
 
-/// The same with a [`SEAM`] before them where they need one to be read as `extended` has them.
+/// Appends field arguments, preceded by a [`SEAM`] if they would not otherwise parse as in
+/// `extended`.
 pub(crate) fn push_apart(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &Definition) {
     let len = bytes.len();
     push(bytes, arguments);
@@ -188,7 +189,7 @@ pub(crate) fn push_apart(bytes: &mut Vec<u8>, arguments: Argv<'_>, extended: &De
     }
 }
 
-/// The arguments of a definition that was kept.
+/// Returns the arguments of an encoded definition.
 pub(crate) fn words(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut words, mut rest) = (Vec::new(), bytes.get(1..)?);
     while !rest.is_empty() {
@@ -200,7 +201,7 @@ pub(crate) fn words(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     Some(words)
 }
 
-/// The synonyms of a definition that was kept, and its other words.
+/// Splits an encoded definition into its synonyms and its other arguments.
 pub(crate) fn split(bytes: &[u8]) -> (Synonyms<'_>, Vec<&[u8]>) {
     match &words(bytes).unwrap_or_default()[..] {
         [SYNONYMS, lines, others @ ..] => (Synonyms(lines), others.to_vec()),
@@ -208,7 +209,7 @@ pub(crate) fn split(bytes: &[u8]) -> (Synonyms<'_>, Vec<&[u8]>) {
     }
 }
 
-/// A definition that was kept, with other synonyms.
+/// Returns an encoded definition with its synonyms replaced.
 pub(crate) fn with_synonyms(bytes: &[u8], synonyms: Synonyms<'_>) -> Vec<u8> {
     let mut changed = Vec::from_iter(bytes.first().copied());
     push(&mut changed, Argv::from(&[SYNONYMS, synonyms.0]));
@@ -216,7 +217,7 @@ pub(crate) fn with_synonyms(bytes: &[u8], synonyms: Synonyms<'_>) -> Vec<u8> {
     changed
 }
 
-/// The words that one kept definition has behind all those of another, whatever their synonyms are.
+/// Returns the arguments that `longer` appends to `shorter`, ignoring synonyms.
 pub(crate) fn further_words<'a>(shorter: &'a [u8], longer: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let further = split(longer).1.strip_prefix(&split(shorter).1[..])?.to_vec();
     (shorter.first() == longer.first()).then_some(further)

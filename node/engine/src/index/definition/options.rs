@@ -1,4 +1,4 @@
-//! Reads what FT.CREATE and FT.ALTER say.
+//! Parses FT.CREATE and FT.ALTER arguments.
 
 use cairn_protocol::command::args::Args;
 use cairn_protocol::resp::Argv;
@@ -18,14 +18,14 @@ use crate::query::text::words::TextVersion;
 /// The byte that separates the tags of a hash's field unless SEPARATOR says otherwise.
 const SEPARATOR: u8 = b',';
 
-/// An option that is not there, with the reason.
+/// Unsupported options, with the reason.
 const REFUSED: [(&str, &str); 3] = [
     ("PAYLOAD_FIELD", "payloads are not kept; use RETURN to get fields of a document"),
     ("TEMPORARY", "an index stays until FT.DROPINDEX"),
     ("INDEXALL", "all documents are known anyway: leave it out"),
 ];
 
-/// Options that save memory in other servers by leaving something out, which nobody misses here.
+/// Options that save memory in other servers by omitting data. Accepted and ignored.
 const WITHOUT_EFFECT: [&str; 5] = ["MAXTEXTFIELDS", "NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS"];
 
 pub(super) fn definition(arguments: Argv<'_>, version: TextVersion) -> Outcome<Definition> {
@@ -191,13 +191,13 @@ fn field(args: &mut Args<'_>, definition: &Definition) -> Outcome<Field> {
     Ok(field)
 }
 
-/// Options that only some types have. They stand in upper case where a field's name would be expected.
+/// Whether `word`, found where a field name is expected, is an uppercase type-specific option.
 fn is_option(word: &[u8]) -> bool {
     let all: [&[u8]; 5] = [b"WEIGHT", b"NOSTEM", b"PHONETIC", b"SEPARATOR", b"CASESENSITIVE"];
     all.contains(&word)
 }
 
-/// Takes one option of a field, if one stands there that it may have.
+/// Consumes the next argument if it is a valid option for the field.
 fn option(field: &mut Field, args: &mut Args<'_>) -> Outcome<bool> {
     let has_words = matches!(field.kind, Kind::Text { .. } | Kind::Tag(_));
     match &mut field.kind {

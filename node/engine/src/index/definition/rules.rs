@@ -1,4 +1,5 @@
-//! FILTER, LANGUAGE_FIELD and SCORE_FIELD: a key says itself whether it is a document, and of which language and score.
+//! FILTER, LANGUAGE_FIELD and SCORE_FIELD: a key's content determines whether it is indexed, and
+//! its language and score.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use crate::query::expression::{self, Expression, Row, Value};
 use crate::query::pipeline::KEY;
 use crate::query::text::language::Language;
 
-/// The work that a rule may take for one key, since a write waits for it.
+/// Work limit per rule and key, since rules run on the write path.
 const ELEMENTS_MAX: u64 = 100_000;
 const STYLE: Style = Style { lists_matches: false, keeps_numbers: true };
 
@@ -35,12 +36,12 @@ impl Property {
     }
 }
 
-/// The condition under which a key is a document.
+/// The condition under which a key is indexed.
 #[derive(Clone, Debug)]
 pub(super) struct Filter {
     text: Vec<u8>,
     condition: Expression,
-    /// The place of each property but the key's name, and whether it is a NUMERIC field.
+    /// The location of each property except the key name, and whether it is a NUMERIC field.
     places: BTreeMap<Vec<u8>, (Locator, bool)>,
 }
 
@@ -87,7 +88,7 @@ impl Row for Candidate<'_> {
     }
 }
 
-/// A rule that takes too much work says nothing.
+/// Evaluates a rule, returning the default if it exceeds its budget.
 fn unless_dear<T: Default>(apply: impl FnOnce(&mut Budget) -> Outcome<T>) -> Result<T> {
     match apply(&mut Budget::of_elements(ELEMENTS_MAX)) {
         Err(Failure::Store(error)) => Err(error),
@@ -102,7 +103,7 @@ impl Definition {
         unless_dear(|budget| filter.condition.holds(&Candidate(filter, view, record), budget))
     }
 
-    /// The language that a document names, if that is a known one.
+    /// Returns a document's LANGUAGE_FIELD, if the language is known.
     pub(crate) fn language_of(
         &self,
         view: &View<'_>,
@@ -112,7 +113,7 @@ impl Definition {
         Ok(field.of(view, record)?.and_then(|name| Language::named(&name.print())))
     }
 
-    /// The score that a document names, if that is a number from 0 on.
+    /// Returns a document's SCORE_FIELD, if it is a non-negative number.
     pub(crate) fn score_of(&self, view: &View<'_>, record: &Record<'_>) -> Result<Option<f64>> {
         let Some(field) = &self.score_field else { return Ok(None) };
         let score = field.of(view, record)?.and_then(|score| score.number());

@@ -1,4 +1,4 @@
-//! Reads what FT.CREATE says of a vector field.
+//! Parses vector field definitions.
 
 use cairn_protocol::command::args::Args;
 use cairn_protocol::number::{parse_f64, parse_u64};
@@ -42,19 +42,20 @@ const ALGORITHMS: [(&str, &[Tuning]); 3] = [
 
 const APPROXIMATE: &str = "APPROXIMATE";
 
-/// The attributes of a field beside its space.
+/// A vector field's attributes, in addition to its space.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Described {
     /// All of them, as FT.INFO lists them.
     pub(crate) listed: Vec<(&'static str, Vec<u8>)>,
-    /// The value of APPROXIMATE, if it is given. Builds before the fourth engine do not know that attribute.
+    /// The value of APPROXIMATE, if given. Unknown to builds before engine version 4.
     pub(crate) is_approximate: Option<bool>,
     /// EF_RUNTIME or SEARCH_WINDOW_SIZE, for queries that name neither.
     pub(crate) ef_runtime: Option<u64>,
 }
 
-/// The words of an FT.CREATE or FT.ALTER, with `APPROXIMATE YES` in each HNSW or SVS-VAMANA field that has no such attribute.
-/// The choice thus becomes part of the definition, which all replicas and shards share.
+/// Returns FT.CREATE or FT.ALTER arguments with `APPROXIMATE YES` added to each HNSW or SVS-VAMANA
+/// field that lacks the attribute. This makes the choice part of the definition that all replicas
+/// and shards share.
 pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
     let is_open = |&at: &usize| {
@@ -63,7 +64,7 @@ pub fn with_approximation(argv: Argv<'_>) -> Vec<Vec<u8>> {
             && !args.keyword("FLAT")
             && vector(&mut args, b"").is_ok_and(|(_, described)| described.is_approximate.is_none())
     };
-    // Only so many places are tried, since each try may read all the words behind it.
+    // Limit the attempts, since each may read all remaining arguments.
     let places = (0..argv.len()).rev().filter(|&at| argv[at].eq_ignore_ascii_case(b"VECTOR"));
     for at in places.take(3 * FIELDS_MAX).filter(is_open) {
         let count = parse_u64(&argv[at + 2]).unwrap_or(0) + 2;

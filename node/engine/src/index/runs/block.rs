@@ -11,15 +11,15 @@
 use crate::index::postings::{Number, frequency, push_positions, read_positions};
 use crate::values::stream::bytes::{push_number, take_number};
 
-/// The most postings of a block.
+/// Maximum postings per block.
 pub(crate) const POSTINGS_MAX: usize = 128;
-/// A block with more positions is divided, since each change writes it anew.
+/// Blocks with more positions are split, since each update rewrites the block.
 const POSITIONS_MAX: usize = 512;
 
-/// Room for one column of a block.
+/// A buffer for one column of a block.
 pub(crate) type Column = [u32; POSTINGS_MAX];
 
-/// A block as it lies in the pool.
+/// An encoded block, borrowed from the pool.
 #[derive(Clone, Copy)]
 pub(crate) struct Block<'a> {
     pub(crate) first: Number,
@@ -66,7 +66,7 @@ impl<'a> Block<'a> {
         self.bytes.len()
     }
 
-    /// Its documents.
+    /// Decodes the document IDs.
     #[inline]
     pub(crate) fn numbers<'c>(&self, column: &'c mut Column) -> &'c [Number] {
         let (numbers, mut number) = (&mut column[..self.len()], self.first);
@@ -77,7 +77,7 @@ impl<'a> Block<'a> {
         numbers
     }
 
-    /// Shows `visit` the same.
+    /// Calls `visit` with each document ID.
     #[inline]
     pub(crate) fn each_number(&self, mut visit: impl FnMut(Number)) {
         if self.count == 1 {
@@ -90,7 +90,8 @@ impl<'a> Block<'a> {
         });
     }
 
-    /// How many positions it has of each document. A word without any has them [apart](super::Lists::positions_apart).
+    /// Decodes each document's position count. For a term, 0 means that the positions
+    /// [overflowed](super::Lists::positions_apart).
     #[inline]
     pub(crate) fn frequencies<'c>(&self, column: &'c mut Column) -> &'c [u32] {
         let (frequencies, [gap, width, _]) = (&mut column[..self.len()], self.widths);
@@ -101,7 +102,7 @@ impl<'a> Block<'a> {
         frequencies
     }
 
-    /// Appends the `count` positions of whole postings, which have `before` others before them.
+    /// Appends `count` positions, skipping the first `before`. The range must cover whole postings.
     #[inline]
     pub(crate) fn positions(&self, before: u32, count: u32, out: &mut Vec<u32>) {
         if self.count == 1 {
@@ -114,7 +115,7 @@ impl<'a> Block<'a> {
     }
 }
 
-/// At least 57 bits from one on. Behind the end they are zeros.
+/// Loads at least 57 bits starting at `bit`, zero-padded past the end.
 #[inline]
 fn bits_at(bytes: &[u8], bit: usize) -> u64 {
     let rest = bytes.get(bit / 8..).unwrap_or_default();
@@ -134,7 +135,7 @@ fn unpack<T>(
     mut map: impl FnMut(u32) -> T,
 ) {
     let (width, mask) = (usize::from(width), (1u64 << width) - 1);
-    // One load has four narrow values.
+    // One load covers four narrow values.
     let (fours, rest) = if width <= 14 { out.as_chunks_mut::<4>() } else { (&mut [][..], out) };
     for four in fours {
         let mut word = bits_at(bytes, bit);
@@ -185,7 +186,7 @@ impl Unpacked {
         self.frequencies[..at].iter().sum::<u32>() as usize
     }
 
-    /// Gives a document these positions, or takes its posting out.
+    /// Sets a document's positions, or removes its posting.
     pub(super) fn set(&mut self, number: Number, positions: Option<&[u8]>) {
         let at = self.numbers.partition_point(|other| *other < number);
         let before = self.positions_before(at);
@@ -202,7 +203,7 @@ impl Unpacked {
         }
     }
 
-    /// Shows `visit` the postings as blocks: none, one, or two halves if they are too many.
+    /// Packs the postings and passes each block to `visit`: none, one, or two halves on overflow.
     pub(super) fn pack(&mut self, mut visit: impl FnMut(&Block<'_>)) {
         let len = self.numbers.len();
         let fits = len <= POSTINGS_MAX && self.positions.len() <= POSITIONS_MAX;

@@ -1,16 +1,16 @@
-//! Lists of postings: the documents that have a word, a tag or a number.
+//! Posting lists: the documents that contain a term, tag or number.
 //!
-//! The name of a list is that of its [postings](super::postings) without the document. An index from before the fourth
-//! engine keeps each posting as an element. Any other packs them:
+//! A list's name is that of its [postings](super::postings) without the document ID. Indexes
+//! created before engine version 4 store one element per posting. Newer ones pack them:
 //!
-//! | module | has |
+//! | module | holds |
 //! |---|---|
-//! | `block` | up to 128 postings of a list, as columns of bits |
+//! | `block` | up to 128 postings of a list, as bit-packed columns |
 //! | `page` | a kilobyte of blocks, in one element |
-//! | `run` | pages in order; one run has all tags, numbers and places |
-//! | `segments` | the runs of words |
+//! | `run` | sorted pages; one run holds all tags, numbers and geo points |
+//! | `segments` | the runs for terms |
 //!
-//! A search sees blocks in both cases.
+//! Searches read both formats as blocks.
 
 mod block;
 mod page;
@@ -32,14 +32,14 @@ use block::Unpacked;
 use run::Run;
 use segments::Segments;
 
-/// A place where lists stand in the order of their names.
+/// A source of posting lists, sorted by name.
 #[derive(Clone, Copy)]
 pub(crate) enum Source {
     Elements,
     Run(Run),
 }
 
-/// The lists of an index.
+/// The posting lists of an index.
 pub(crate) struct Lists(Option<Segments>);
 
 impl Lists {
@@ -47,7 +47,7 @@ impl Lists {
         Segments::read(tree).map(Lists)
     }
 
-    /// Has a new index pack its postings.
+    /// Initializes a new index in the packed format.
     pub(crate) fn begin_packed(edit: &mut Edit<'_>) -> Result<()> {
         Segments::default().write(edit)
     }
@@ -56,7 +56,8 @@ impl Lists {
         self.0.is_some()
     }
 
-    /// The sources of the lists whose names begin so, in the order of their documents. Only words have several.
+    /// Returns the sources of the lists with this prefix, in document order. Only terms have
+    /// several.
     pub(crate) fn sources(&self, name: &[u8]) -> Vec<Source> {
         match &self.0 {
             Some(segments) if name.starts_with(&[TERM]) => {
@@ -67,7 +68,7 @@ impl Lists {
         }
     }
 
-    /// About how many postings the lists from one name up to another have.
+    /// Estimates the number of postings in the lists `from..to`.
     pub(crate) fn count(&self, tree: &Tree<'_>, from: &[u8], to: &[u8]) -> Result<u64> {
         let count = |source| match source {
             Source::Elements => Ok(tree.names_before(to)?.saturating_sub(tree.names_before(from)?)),
@@ -76,7 +77,7 @@ impl Lists {
         self.sources(from).into_iter().map(count).sum()
     }
 
-    /// The elements that an index of so many documents would have if each posting were one.
+    /// Returns the element count that the index would have with one element per posting.
     pub(crate) fn elements(&self, tree: &Tree<'_>, documents: u64) -> Result<u64> {
         match &self.0 {
             Some(segments) => Ok(segments.postings.saturating_add(2 * documents)),
@@ -84,12 +85,12 @@ impl Lists {
         }
     }
 
-    /// The same, by reading all pages.
+    /// Recomputes the unpacked element count by reading all pages.
     pub(crate) fn count_elements(&self, tree: &Tree<'_>) -> Result<u64> {
         let mut count = tree.names_before(&[0xff])?;
         let Some(segments) = &self.0 else { return Ok(count) };
         for run in segments.runs().chain([Run::VALUES]) {
-            // A page of any other run is left to count as one element too many.
+            // A page of an unknown run is not subtracted, so it shows up as an extra element.
             count -= tree.names_before(&run.name(&[0xff], &[]))?
                 - tree.names_before(&run.name(&[], &[]))?;
             run.walk(tree, &[], &mut |_, block| {
@@ -121,7 +122,7 @@ impl Lists {
         Ok(None)
     }
 
-    /// Appends the positions that a word's block lacks, since they are too many.
+    /// Appends a posting's positions that overflowed its block.
     pub(crate) fn positions_apart(
         &self,
         tree: &Tree<'_>,
@@ -139,7 +140,8 @@ impl Lists {
         })
     }
 
-    /// Gives postings of one document their values. A posting without a value goes. There are `more` afterwards.
+    /// Updates one document's postings; a `None` value removes one. `more` is the net change in
+    /// their count.
     pub(crate) fn change<'c>(
         &mut self,
         edit: &mut Edit<'_>,
@@ -169,7 +171,8 @@ impl Lists {
 }
 
 impl Source {
-    /// Shows `visit` the blocks of the lists from a name on, or of those before it backwards, until it says `false`.
+    /// Visits blocks from the list `from` onward, or backwards before it, until `visit` returns
+    /// `false`.
     pub(crate) fn walk<'a>(
         self,
         tree: &Tree<'a>,
@@ -180,7 +183,7 @@ impl Source {
             Source::Run(run) if reverse => run.walk_back(tree, from, visit),
             Source::Run(run) => run.walk(tree, from, visit),
             Source::Elements => tree.named_from(from, reverse, &mut |name, value| {
-                // The later parts of many positions are read with the first.
+                // Continuation parts are read together with the first part.
                 let Some((list, number)) = split_posting(name) else {
                     return Ok(name.starts_with(&[TERM]));
                 };

@@ -1,13 +1,13 @@
-//! A page: blocks in the order of their lists and documents, in one element of an index.
+//! A page: blocks sorted by list and document, stored in one index element.
 //!
-//! The page's name is its run, a list and a document. None of its postings stands before those, and all stand before the
-//! name of the next page. Each block has this before it, with seven bits a byte:
+//! A page's name consists of its run, a list and a document. Its postings sort at or after that
+//! name, and before the next page's. Each block has this header, with lengths as varints:
 //!
 //! ```text
-//! the bytes that its list shares with that of the name; the length of the rest; the block's length; the rest
+//! length of the list prefix shared with the page's name; suffix length; block length; suffix
 //! ```
 //!
-//! So no block depends on its neighbours, and a change copies them as they are.
+//! Blocks are thus independent of their neighbours, which an update copies verbatim.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -20,9 +20,10 @@ use crate::index::postings::Elements;
 use crate::query::text::words::head_of;
 use crate::values::stream::bytes::{push_number, take_number};
 
-/// The bytes of a page with its name, unless it has a single block. Two such pages fill a chunk of the store.
+/// Maximum size of a page and its name, unless it has a single block. Two such pages fill a store
+/// chunk.
 pub(super) const PAGE_BYTES: usize = 997;
-/// Blocks are joined up to so many bytes, so that several fill a page.
+/// Maximum size of a merged block, so that several fit in a page.
 const JOINED_BYTES: usize = 310;
 
 pub(super) fn damaged() -> StoreError {
@@ -49,7 +50,7 @@ pub(super) struct Listed<'a> {
 }
 
 impl<'a> Listed<'a> {
-    /// The block, and in `list` the name of its list.
+    /// Returns the block and writes its list's name to `list`.
     #[inline]
     pub(super) fn read(&self, list: &mut Vec<u8>) -> Result<Block<'a>> {
         list.clear();
@@ -69,7 +70,7 @@ impl<'a> Page<'a> {
         self.name.get(RUN_BYTES..self.name.len().saturating_sub(4)).unwrap_or_default()
     }
 
-    /// Takes the first block off.
+    /// Consumes the first block.
     #[inline]
     pub(super) fn take(&mut self) -> Result<Option<Listed<'a>>> {
         match self.bytes.is_empty() {
@@ -97,14 +98,14 @@ impl<'a> Page<'a> {
         })
     }
 
-    /// Takes off the blocks of all lists before this one.
+    /// Skips the blocks of all lists before `list`.
     pub(super) fn skip_to(&mut self, list: &[u8]) -> Result<()> {
         if list <= self.list() {
             return Ok(());
         }
         let (common, mut ahead) = (shared_len(self.list(), list), *self);
         while let Some(Listed { shared, rest, .. }) = ahead.take()? {
-            // A list that shares more with the page's name stands nearer to it.
+            // A list that shares a longer prefix with the page's name sorts earlier.
             let stands = common.cmp(&shared.len()).then_with(|| rest.iter().cmp(&list[common..]));
             if stands != Ordering::Less {
                 break;
@@ -114,7 +115,8 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// The block that has a document's posting or would get it, and its bytes in the page. Without one, the place for it.
+    /// Returns the block where a document's posting belongs and its byte range, or else the
+    /// insertion point.
     pub(super) fn find(
         &self,
         list: &[u8],
@@ -135,7 +137,7 @@ impl<'a> Page<'a> {
         Ok((found, range))
     }
 
-    /// Appends a block as this page would have it.
+    /// Appends a block, encoded relative to this page's name.
     pub(super) fn write(&self, list: &[u8], block: &Block<'_>, out: &mut Vec<u8>) {
         let shared = shared_len(self.list(), list);
         push_number(out, shared as u64);
@@ -181,7 +183,7 @@ impl PageWriter {
         }
     }
 
-    /// The same for several blocks of a list. Small neighbours become one.
+    /// Appends several blocks of one list, merging small neighbours.
     fn push_joined(&mut self, list: &[u8], mut blocks: &[Block<'_>], joined: &mut Unpacked) {
         while let Some(first) = blocks.first() {
             let (mut len, mut bytes) = (0, 0);
@@ -212,7 +214,7 @@ impl PageWriter {
 /// Pages that a merge reads.
 pub(super) struct Input<'a> {
     later: std::vec::IntoIter<Page<'a>>,
-    /// The current page from the next block on, and from the one behind it.
+    /// The current page, starting at the next block and at the one after it.
     left: Page<'a>,
     ahead: Page<'a>,
     block: Option<Block<'a>>,
@@ -229,7 +231,7 @@ impl<'a> Input<'a> {
         Ok(input)
     }
 
-    /// The rest of the page in which the merge has stopped; `None` if it has taken all.
+    /// Returns the unread rest of the current page; `None` if the input is exhausted.
     pub(super) fn left(&self) -> Option<Page<'a>> {
         self.block.map(|_| self.left)
     }

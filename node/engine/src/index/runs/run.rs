@@ -1,4 +1,4 @@
-//! A run: lists of postings in the order of their names, in [pages](super::page) whose names begin alike.
+//! A run: posting lists sorted by name, in [pages](super::page) with a common name prefix.
 
 use cairn_store::{Edit, Result, Tree};
 
@@ -6,9 +6,9 @@ use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::page::{Input, PAGE_BYTES, Page, PageWriter, merge};
 use crate::index::postings::{Elements, Number, RUN};
 
-/// The bytes with which the names of a run's pages begin.
+/// Length of a run's page name prefix.
 pub(super) const RUN_BYTES: usize = 5;
-/// A page below this joins a neighbour, if both together have at most three times as much.
+/// A smaller page is merged with a neighbour if their total is at most three times this.
 const SMALL_BYTES: usize = PAGE_BYTES / 4;
 /// No list's name begins with this byte or a later one.
 const END: &[u8] = &[0xff];
@@ -18,7 +18,7 @@ const END: &[u8] = &[0xff];
 pub(crate) struct Run(pub(super) u32);
 
 impl Run {
-    /// The run of all postings but those of words.
+    /// The run for all non-term postings.
     pub(super) const VALUES: Run = Run(0);
 
     fn prefix(self) -> [u8; RUN_BYTES] {
@@ -30,7 +30,7 @@ impl Run {
         [&self.prefix()[..], list, rest].concat()
     }
 
-    /// Shows `visit` the pages from a name on, or those before it backwards, until it says `false`.
+    /// Visits pages from `name` onward, or backwards before it, until `visit` returns `false`.
     fn pages<'a>(
         self,
         tree: &Tree<'a>,
@@ -42,7 +42,7 @@ impl Run {
         })
     }
 
-    /// The first of those.
+    /// Returns the first page in the given direction.
     fn page<'a>(self, tree: &Tree<'a>, from: (&[u8], bool)) -> Result<Option<Page<'a>>> {
         let mut found = None;
         self.pages(tree, from, |page| {
@@ -52,13 +52,13 @@ impl Run {
         Ok(found)
     }
 
-    /// The page that has a posting, or would get it.
+    /// Returns the page where a posting belongs.
     fn page_of<'a>(self, tree: &Tree<'a>, list: &[u8], number: Number) -> Result<Option<Page<'a>>> {
         let [a, b, c, d] = number.to_be_bytes();
         self.page(tree, (&self.name(list, &[a, b, c, d, 0]), true))
     }
 
-    /// The first pages: all, or so many that a merge of `bytes` stops before the last one's end.
+    /// Returns enough leading pages that a merge of `bytes` cannot exhaust them, or all pages.
     pub(super) fn first_pages<'a>(self, tree: &Tree<'a>, bytes: usize) -> Result<Vec<Page<'a>>> {
         let (mut pages, mut sum) = (Vec::new(), 0);
         self.pages(tree, (&self.prefix(), false), |page| {
@@ -69,7 +69,7 @@ impl Run {
         Ok(pages)
     }
 
-    /// Shows `visit` the blocks of the lists from a name on, until it says `false`.
+    /// Visits blocks from the list `from` onward, until `visit` returns `false`.
     pub(super) fn walk<'a>(
         self,
         tree: &Tree<'a>,
@@ -93,7 +93,7 @@ impl Run {
         })
     }
 
-    /// The same for the lists before a name, backwards.
+    /// Visits the blocks of the lists before `before`, in reverse.
     pub(super) fn walk_back<'a>(
         self,
         tree: &Tree<'a>,
@@ -125,7 +125,8 @@ impl Run {
         Ok(last)
     }
 
-    /// About how many postings the lists from one name up to another have: exactly, if they lie in two pages.
+    /// Estimates the number of postings in the lists `from..to`. Exact if they span at most two
+    /// pages.
     pub(super) fn count(self, tree: &Tree<'_>, from: &[u8], to: &[u8]) -> Result<u64> {
         let (name, mut list) = (self.name(from, &[]), Vec::new());
         let mut count_in = |page: Option<Page<'_>>| -> Result<u64> {
@@ -149,7 +150,7 @@ impl Run {
         Ok(first + pages * each)
     }
 
-    /// The block that has a posting, if any has.
+    /// Returns the only block that may contain a posting.
     pub(super) fn block_of<'a>(
         self,
         tree: &Tree<'a>,
@@ -161,7 +162,7 @@ impl Run {
         Ok(block.filter(|block| (block.first..=block.last).contains(&number)))
     }
 
-    /// Gives a document a posting with these positions, or takes its posting out.
+    /// Sets a document's positions in a list, or removes its posting.
     pub(super) fn set(
         self,
         edit: &mut Edit<'_>,
@@ -182,7 +183,7 @@ impl Run {
         let (block, mut range) = page.find(list, number)?;
         unpacked.clear();
         match block {
-            // Most documents come in order, and leave full blocks behind them.
+            // Documents mostly arrive in order, so keep the full block and start a new one.
             Some(block) if block.len() == POSTINGS_MAX && number > block.last => {
                 range.start = range.end
             }
@@ -204,7 +205,7 @@ impl Run {
         }
     }
 
-    /// Keeps a small page, together with a neighbour if one has room.
+    /// Stores a small page, merged with a neighbour if they fit.
     fn join(self, edit: &mut Edit<'_>, page: Page<'_>) -> Result<()> {
         let tree = edit.tree()?;
         let before = self.page(&tree, (page.name, true))?.map(|other| [other, page]);
@@ -214,7 +215,8 @@ impl Run {
             |[one, other]: &[Page<'_>; 2]| one.len_bytes() + other.len_bytes() <= 3 * SMALL_BYTES;
         if let Some(both) = before.into_iter().chain(behind).find(fits) {
             let joined = merge(&mut [Input::new(both.to_vec())?], self, usize::MAX)?;
-            // Lists may share less with the other page's name, and a deletion must not take room.
+            // Prefix compression may be worse under the other page's name, and a deletion must not
+            // grow the index.
             if joined.len_bytes() <= both[0].len_bytes() + both[1].len_bytes() {
                 for name in both.map(|page| page.name.to_vec()) {
                     edit.remove_named(&name)?;
@@ -225,7 +227,7 @@ impl Run {
         edit.put_named(page.name, page.bytes).map(drop)
     }
 
-    /// Keeps a page that has outgrown its bytes as two, or more.
+    /// Stores an oversized page as two or more pages.
     fn split(self, edit: &mut Edit<'_>, page: Page<'_>) -> Result<()> {
         let (mut later, mut ahead) = (page, page);
         while ahead.take()?.is_some()
@@ -241,7 +243,7 @@ impl Run {
         put_all(edit, &merge(&mut [Input::new(vec![later])?], self, usize::MAX)?)
     }
 
-    /// Takes out all before the rest of a page, or without one all.
+    /// Removes everything before `left`, or the whole run if it is `None`.
     pub(super) fn trim(self, edit: &mut Edit<'_>, left: Option<Page<'_>>) -> Result<()> {
         let Some(left) = left else {
             return edit.remove_named_between(&self.prefix(), &self.name(END, &[]));

@@ -18,19 +18,20 @@ use super::page::{Input, PAGE_BYTES, Page, PageWriter, damaged, merge};
 use super::run::{Run, put_all};
 use crate::index::postings::{Number, SEGMENTS};
 
-/// The inputs of a merge.
+/// Number of segments per merge.
 const INPUTS: usize = 8;
-/// With so many segments, new documents go into the last one. Only a row of huge documents outruns the merges so far.
+/// At this many segments, new documents go into the last one. Only a series of huge documents
+/// outruns merging that far.
 const SEGMENTS_MAX: usize = 80;
-/// A new document joins the last segment while both have no more than this.
+/// A new document joins the last segment while their total is below this.
 const YOUNG_BYTES: usize = 2 * PAGE_BYTES;
-/// The bytes that are merged for each new one: more than all levels need.
+/// Bytes merged per byte written; more than all levels need.
 const PACE: usize = 8;
-/// The bytes of a step: some 0.2 ms. A long document makes a longer one.
+/// Bytes per merge step, about 0.2 ms. A large document causes a larger step.
 const STEP_BYTES: usize = if cfg!(test) { 4 << 10 } else { 24 << 10 };
 const STEP_BYTES_MAX: usize = 512 << 10;
 
-/// A list, and the positions that a document has in it from now on.
+/// A list and a document's new positions in it.
 pub(super) type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
 
 #[derive(Clone, Copy)]
@@ -41,7 +42,7 @@ struct Segment {
     is_merging: bool,
 }
 
-/// Those of an index, in the order of their documents.
+/// An index's segments, in document order.
 #[derive(Default)]
 pub(super) struct Segments {
     last_run: u32,
@@ -52,7 +53,7 @@ pub(super) struct Segments {
 }
 
 impl Segments {
-    /// An index whose postings are not packed has none.
+    /// Returns `None` for an unpacked index.
     pub(super) fn read(tree: &Tree<'_>) -> Result<Option<Segments>> {
         let Some(bytes) = tree.named(&[SEGMENTS])? else { return Ok(None) };
         let word = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes.as_chunks().0[at]);
@@ -84,12 +85,12 @@ impl Segments {
         edit.put_named(&[SEGMENTS], &bytes).map(drop)
     }
 
-    /// A list has its documents in the order of these.
+    /// Returns the runs in document order.
     pub(super) fn runs(&self) -> impl Iterator<Item = Run> {
         self.all.iter().map(|segment| segment.run)
     }
 
-    /// The segment of a document.
+    /// Returns the index of a document's segment.
     fn place_of(&self, number: Number) -> Option<usize> {
         let first = || self.all.iter().position(|it| !it.is_merging);
         self.all.iter().rposition(|it| !it.is_merging && it.first <= number).or_else(first)
@@ -115,7 +116,7 @@ impl Segments {
         }
     }
 
-    /// Changes the words of a document, which come in order.
+    /// Updates a document's term postings. `words` must be sorted.
     pub(super) fn change(
         &mut self,
         edit: &mut Edit<'_>,
@@ -179,7 +180,7 @@ impl Segments {
         put_all(edit, &new)
     }
 
-    /// Does the share of merging for so many new bytes.
+    /// Performs merge work proportional to `new_bytes`.
     fn merge_for(&mut self, edit: &mut Edit<'_>, new_bytes: usize) -> Result<()> {
         let due_bytes = new_bytes.saturating_mul(PACE).min(STEP_BYTES_MAX);
         let mut done_bytes = self.advance_bytes as usize;
@@ -192,7 +193,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Begins a merge if one is due, and says which goes on: the youngest, since it is the shortest.
+    /// Starts a merge if one is due and returns the one to advance: the newest, since it is the
+    /// smallest.
     fn next_merge(&mut self) -> Option<usize> {
         let is_due = |&at: &usize| {
             let is_alike = |it: &Segment| it.level == self.all[at].level && !it.is_merging;
@@ -211,7 +213,7 @@ impl Segments {
         self.all.iter().position(|it| it.is_merging && it.level == level)
     }
 
-    /// Moves about so many bytes from the inputs of a merge to its output, and says how many it wrote.
+    /// Moves about `bytes` from a merge's inputs to its output. Returns the bytes written.
     fn step(&mut self, edit: &mut Edit<'_>, at: usize, bytes: usize) -> Result<usize> {
         let (tree, places) = (edit.tree()?, at + 1..=at + INPUTS);
         let read = |it: &Segment| Input::new(it.run.first_pages(&tree, bytes)?);

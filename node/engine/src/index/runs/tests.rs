@@ -1,4 +1,4 @@
-//! The bytes of pages.
+//! Tests of the page encoding.
 
 use super::block::{Block, POSTINGS_MAX, Unpacked};
 use super::page::{Input, Page, PageWriter, merge};

@@ -1,5 +1,5 @@
-//! The [partitions](crate::values::vectors) of an approximate field. They are made of the field's codes, which lie in the
-//! same record: a split reads no key.
+//! The [partitions](crate::values::vectors) of an approximate field. They are built from the
+//! field's codes in the same record, so a split reads no keys.
 
 use cairn_store::{Edit, Result, StoreError, Tree};
 
@@ -8,9 +8,9 @@ use crate::index::definition::{Definition, Kind, Source};
 use crate::index::postings::Number;
 use crate::values::vectors::{Partitions, VectorId};
 
-/// The names of their elements begin with this byte and the field's.
+/// Partition element names start with this byte, then the field number.
 const PARTITIONS: u8 = b'v';
-/// The vectors that one document may have in the field. All of them are placed in one write.
+/// Maximum vectors per document and field, since one write inserts them all.
 const VECTORS_MAX: usize = 4096;
 
 /// An approximate field.
@@ -46,7 +46,8 @@ impl Approximate {
         }
     }
 
-    /// Gives a document new codes, or none. A vector that keeps its code and its place in the document costs nothing.
+    /// Replaces or removes a document's codes, skipping vectors whose code and position are
+    /// unchanged.
     pub(crate) fn put(self, edit: &mut Edit<'_>, number: Number, new: Option<&[u8]>) -> Result<()> {
         let (old, source) =
             (codes::read(&edit.tree()?, self.field, number, 0..u64::MAX)?, self.source());
@@ -58,7 +59,7 @@ impl Approximate {
             .try_for_each(|part| self.partitions.insert(edit, VectorId { number, part }, &source))
     }
 
-    /// The places of the codes that `others` lacks there.
+    /// Returns the positions at which `codes` differs from `others`.
     fn differing(self, codes: &[u8], others: &[u8]) -> impl Iterator<Item = u32> {
         let mut others = others.chunks(self.code_bytes());
         let each = codes.chunks(self.code_bytes()).zip(0..);
@@ -66,7 +67,7 @@ impl Approximate {
     }
 }
 
-/// Refuses a document whose codes are too many for a field.
+/// Rejects a document with too many vectors in a field.
 pub(crate) fn admit(
     definition: &Definition,
     at: usize,
@@ -81,7 +82,7 @@ pub(crate) fn admit(
     }
 }
 
-/// The content that partitions may add for a value of so many bytes, and the bytes that they copy.
+/// Returns bounds on the bytes that partitions add and copy for a value of `bytes`.
 pub(crate) fn upkeep(definition: &Definition, bytes: u64) -> (u64, u64) {
     Approximate::all(definition).fold((0, 0), |(added, copied), Approximate { partitions, .. }| {
         let vectors = match definition.source {
@@ -96,12 +97,12 @@ pub(crate) fn upkeep(definition: &Definition, bytes: u64) -> (u64, u64) {
     })
 }
 
-/// The elements of all partitions of an index.
+/// Counts the elements of all partitions of an index.
 pub(crate) fn count_elements(tree: &Tree<'_>) -> Result<u64> {
     Ok(tree.names_before(&[PARTITIONS + 1])?.saturating_sub(tree.names_before(&[PARTITIONS])?))
 }
 
-/// Holds the partitions of an index against its codes, and names the first fault.
+/// Verifies an index's partitions against its codes and describes the first inconsistency.
 pub(crate) fn fault(definition: &Definition, tree: &Tree<'_>) -> Result<Option<String>> {
     for it in Approximate::all(definition) {
         let wanted = codes::count(tree, it.field, it.partitions.dimensions)?;

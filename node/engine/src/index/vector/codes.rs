@@ -1,12 +1,14 @@
-//! Codes of vectors: the elements in the first list of an index's record, in the order of field and document.
+//! Scalar-quantized vector codes, stored in the first list of an index's record and sorted by field
+//! and document.
 //!
 //! ```text
-//! field u8, document u32 (first byte first), and for each vector of the field:
+//! field u8, document u32 (big-endian), and for each vector of the field:
 //!     step f32, error f32, length f32, one i8 for each dimension
 //! ```
 //!
-//! A vector is `step` times its bytes, plus a rest that is at most `error` long. For cosines it is brought to length 1
-//! before. Only the four basic operations and square roots go into a code, so all replicas make the same one.
+//! A vector equals `step` times its bytes, plus a residual whose norm is at most `error`. For the
+//! cosine metric it is normalized first. Only basic arithmetic and square roots are used, so all
+//! replicas compute the same code.
 
 use std::ops::Range;
 
@@ -20,10 +22,10 @@ use crate::index::postings::Number;
 const HEAD_BYTES: usize = 5;
 /// Bytes of a code before its dimensions.
 const MEASURES_BYTES: usize = 12;
-/// The share of a distance that covers all rounding to f32, many times.
+/// Relative margin that amply covers all f32 rounding.
 const ROUNDING: f64 = 1e-6;
 
-/// The beginning of a document's element.
+/// Returns the header of a document's element.
 pub(crate) fn head(field: usize, number: Number) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = number.to_be_bytes();
     [field as u8, a, b, c, d]
@@ -36,31 +38,31 @@ pub(crate) fn split(element: &[u8]) -> Option<(usize, Number, &[u8])> {
     Some((field.into(), Number::from_be_bytes([a, b, c, d]), codes))
 }
 
-/// Where the element stands that begins so, or would stand.
+/// Finds the element with this header, or its insertion point.
 pub(crate) fn seek(tree: &Tree<'_>, head: &[u8]) -> cairn_store::Result<Sought> {
     tree.seek(|element| Ok(element[..HEAD_BYTES.min(element.len())].cmp(head)))
 }
 
-/// Finds the elements of one field for documents in ascending order.
+/// Finds one field's elements for ascending document IDs.
 ///
-/// Numbers mostly have few gaps, so the last element tells where the next one stands. A binary search would read
-/// twenty chunks for each, and after a start each of those is a page fault.
+/// IDs are mostly dense, so the previous element predicts the next one's position. A binary search
+/// would read twenty chunks per lookup, each a page fault after a restart.
 pub(crate) struct Finder<'a> {
     tree: Tree<'a>,
     field: usize,
-    /// A document, and the place of the first element that does not stand before its own.
+    /// The last document sought, and the position of the first element at or after it.
     last: (Number, u64),
 }
 
 impl<'a> Finder<'a> {
-    /// Places that are tried before a binary search takes over.
+    /// Interpolation probes before falling back to binary search.
     const GUESSES: usize = 4;
 
     pub(crate) fn new(tree: Tree<'a>, field: usize) -> cairn_store::Result<Finder<'a>> {
         Ok(Finder { tree, field, last: (0, seek(&tree, &head(field, 0))?.place) })
     }
 
-    /// The element of a document, which is not older than the one before.
+    /// Returns a document's element. IDs must not decrease between calls.
     pub(crate) fn element(&mut self, number: Number) -> cairn_store::Result<Option<Value<'a>>> {
         let (last, mut place) = (self.last, self.last.1 + u64::from(number - self.last.0));
         for _ in 0..Self::GUESSES {
@@ -88,7 +90,7 @@ impl<'a> Finder<'a> {
     }
 }
 
-/// Gives a field of a document these codes, or takes away those that it has.
+/// Sets or removes the codes of a document's field.
 pub(crate) fn put(
     edit: &mut Edit<'_>,
     head: &[u8],
@@ -118,7 +120,7 @@ fn find<'a>(
     if sought.is_there { tree.element(sought.place) } else { Ok(None) }
 }
 
-/// A range of the codes of a document's field, as far as it has any.
+/// Reads a byte range of a document field's codes, clamped to their length.
 pub(crate) fn read(
     tree: &Tree<'_>,
     field: usize,
@@ -133,7 +135,7 @@ pub(crate) fn read(
     Ok(codes)
 }
 
-/// Appends the vector that a code stands for.
+/// Appends the dequantized vector.
 pub(crate) fn decode(code: &[u8], out: &mut Vec<f32>) {
     if let Some((measures, steps)) = code.split_first_chunk::<MEASURES_BYTES>() {
         let step = f32::from_le_bytes(measures.as_chunks().0[0]);
@@ -141,7 +143,7 @@ pub(crate) fn decode(code: &[u8], out: &mut Vec<f32>) {
     }
 }
 
-/// The vectors of all documents in a field.
+/// Counts a field's vectors across all documents.
 pub(crate) fn count(tree: &Tree<'_>, field: usize, dimensions: usize) -> cairn_store::Result<u64> {
     let mut bytes = 0;
     tree.many_elements(seek(tree, &head(field, 0))?.place, &mut |element| {
@@ -152,7 +154,7 @@ pub(crate) fn count(tree: &Tree<'_>, field: usize, dimensions: usize) -> cairn_s
     Ok(bytes / code_bytes(dimensions) as u64)
 }
 
-/// A vector as whole numbers, and how far they are from it.
+/// A quantized vector and its quantization error.
 struct Rounded {
     step: f32,
     error: f32,
@@ -170,7 +172,7 @@ impl Rounded {
         }
         let length = length_of(&numbers) as f32;
         if !length.is_normal() {
-            // Such a code says nothing, so its vector is always read.
+            // This code gives no bound, so the vector is always read.
             let steps = vec![0; numbers.len()];
             return Rounded { step: 0.0, error: f32::INFINITY, length: 0.0, steps };
         }
@@ -194,7 +196,7 @@ pub(crate) fn push(space: Space, numbers: Vec<f64>, out: &mut Vec<u8>) {
     out.extend(steps.into_iter().map(|steps| steps as u8));
 }
 
-/// The vector of a query, ready to be held against codes.
+/// A query vector, prepared for comparison with codes.
 pub(crate) struct Probe {
     pub(crate) space: Space,
     pub(crate) numbers: Vec<f64>,
@@ -206,14 +208,14 @@ impl Probe {
         Probe { space, rounded: Rounded::of(space, numbers.clone(), i16::MAX.into()), numbers }
     }
 
-    /// About how far a vector like this one lies from its code. `None` if it has no code that says anything.
+    /// Estimates the quantization error of a similar vector. `None` if it has no usable code.
     pub(crate) fn blur(&self) -> Option<f32> {
         let step = self.rounded.step * f32::from(i16::MAX) / f32::from(i8::MAX);
         // An error that is spread evenly over one step has a variance of a twelfth.
         (step > 0.0).then(|| step * (self.space.dimensions as f32 / 12.0).sqrt())
     }
 
-    /// No vector of an element is nearer than this.
+    /// Returns a lower bound on the distance to an element's vectors.
     #[inline]
     pub(crate) fn least_distance(&self, mut codes: &[u8]) -> f64 {
         let mut least = f64::INFINITY;
@@ -227,7 +229,8 @@ impl Probe {
         least
     }
 
-    /// By Cauchy and Schwarz a rest changes a dot product by at most its length times that of the other vector.
+    /// By Cauchy-Schwarz, a residual changes a dot product by at most its norm times the other
+    /// vector's.
     #[inline]
     fn bound(&self, [step, error, length]: [f64; 3], steps: &[u8]) -> f64 {
         let own = &self.rounded;
@@ -239,7 +242,7 @@ impl Probe {
             Metric::L2 => squares - 2.0 * most - 4.0 * ROUNDING * squares,
             _ => 1.0 - most - ROUNDING * (1.0 + own_length * length),
         };
-        // Infinity times zero is no number, and below the least f32 a distance is rounded to zero.
+        // Infinity times zero is NaN, and distances below the smallest f32 round to zero.
         if bound.is_nan() { f64::NEG_INFINITY } else { bound - f64::from(f32::MIN_POSITIVE) }
     }
 }

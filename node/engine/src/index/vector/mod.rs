@@ -1,8 +1,9 @@
-//! Vectors: how a field keeps them, and how far two are apart.
+//! Vector fields: storage and distances.
 //!
-//! A vector stays in its key. The index has a [code](codes) of it, one byte a dimension, from which a distance can be
-//! bounded from below. A search goes through the codes and reads only the vectors that may be near enough. So its
-//! answer is exact. An [approximate] field has partitions beside the codes, and a search reads only the nearest of those.
+//! A vector stays in its key. The index holds a quantized [code](codes), one byte per dimension,
+//! which gives a lower bound on the distance. A search scans the codes and reads only vectors that
+//! may be near enough, so results are exact. An [approximate] field also has partitions, and a
+//! search reads only the nearest ones.
 
 pub(crate) mod approximate;
 pub(crate) mod codes;
@@ -11,10 +12,10 @@ use half::{bf16, f16};
 
 pub(crate) use crate::values::vectors::Metric;
 
-/// The most dimensions.
+/// Maximum number of dimensions.
 pub(crate) const DIMENSIONS_MAX: usize = 32_768;
 
-/// The vectors of a field.
+/// A field's vector space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) dimensions: usize,
@@ -57,9 +58,9 @@ impl Element {
         }
     }
 
-    /// Appends a number of a JSON array to a blob. False if the type has no such number.
+    /// Appends a JSON array element to a blob. Returns false if the type cannot represent it.
     pub(crate) fn push(self, number: f64, blob: &mut Vec<u8>) -> bool {
-        // The halves go by way of f32: `half` rounds an f64 once or twice, depending on the processor.
+        // Convert 16-bit floats via f32: `half` rounds an f64 once or twice, depending on the CPU.
         match self {
             Self::Float32 => blob.extend((number as f32).to_le_bytes()),
             Self::Float64 => blob.extend(number.to_le_bytes()),
@@ -84,7 +85,7 @@ impl Metric {
         }
     }
 
-    /// A distance as a score, by which the nearest vector gets the most: from 0 to 1 for vectors of length 1.
+    /// Converts a distance to a score, higher for nearer vectors: 0 to 1 for unit vectors.
     pub(crate) fn similarity(self, distance: f64) -> f64 {
         match self {
             Self::L2 => 1.0 / (1.0 + distance),
@@ -114,7 +115,7 @@ impl Space {
         })
     }
 
-    /// How far two vectors are apart. A vector of zeros has no angle: then the distance is no number.
+    /// Returns the distance between two vectors. The cosine distance to a zero vector is NaN.
     pub(crate) fn distance(self, one: &[f64], other: &[f64]) -> f64 {
         let dot = |one, other| sum(one, other, |a, b| a * b);
         let distance = match self.metric {
@@ -126,7 +127,7 @@ impl Space {
             }
         };
         match self.element {
-            // Processors differ in the sign of such a result, and the order of distances depends on it.
+            // The sign of a NaN differs between CPUs and affects the sort order.
             _ if distance.is_nan() => f64::NAN.abs(),
             Element::Float64 => distance,
             _ => f64::from(distance as f32),

@@ -1,8 +1,8 @@
-//! The bound on commands that a full family still executes, although they take room: deliveries, renames, moves,
-//! deadlines of fields, rollbacks.
+//! Bounds the commands that a full family still allows even though they use space: deliveries,
+//! renames, moves, field TTLs and rollbacks.
 //!
-//! Workers need them to empty a full queue. So they have a *grace* beyond the limit, which no other write can use up.
-//! The bound holds in transactions and scripts too.
+//! Workers need them to drain a full queue, so they get a *grace* allowance beyond the limit that
+//! no other write can consume. The bound also applies in transactions and scripts.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -14,17 +14,19 @@ use super::Gauge;
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// The grace is so many margins.
+/// The grace allowance, in margins.
 const GRACE_MARGINS: u64 = 4;
 
 impl Gauge {
-    /// That of a database's family, with the grace as its margin. None without a limit, and before the fourth engine.
+    /// Returns a family's gauge with the grace as its margin. None without a limit or before engine
+    /// version 4.
     pub(crate) fn with_grace(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
         let gauge = Gauge::of_family(store, db)?.filter(|_| store.has_fourth_engine());
         Ok(gauge.map(|it| Gauge { margin_bytes: it.margin_bytes * GRACE_MARGINS, ..it }))
     }
 
-    /// The refusal of a command whose row and arguments tell that it may pass the grace. Others ask by themselves.
+    /// Returns an error if a command's spec and arguments show that it may exceed the grace. Other
+    /// commands check in their handlers.
     pub(crate) fn check_growth(
         store: &Store,
         op: &OpRef<'_>,
@@ -61,8 +63,8 @@ impl WriteContext<'_> {
         short.map_or(Ok(()), |gauge| Err(gauge.refusal().into()))
     }
 
-    /// The same where the first database of each pair gets all keys of the second. A tenant's history is left out,
-    /// since the keys may come from there.
+    /// Checks the grace when each pair's first database is replaced with the second's keys.
+    /// Excludes a tenant's history, since the keys may come from there.
     pub(crate) fn admit_states(&self, pairs: &[(Db, Db)]) -> Outcome {
         let view = self.store.view();
         for (db, _) in pairs {
@@ -84,7 +86,7 @@ impl WriteContext<'_> {
     /// Makes sure that the family may have one more snapshot or branch of `from`.
     pub(crate) fn admit_relative(&self, from: Db, role: Role) -> Outcome {
         let Some(gauge) = self.grace(from)? else { return Ok(()) };
-        // An inheritance is free, so each branch of a branch could else add a whole limit.
+        // Inherited data is not charged, so each nested branch could otherwise add a whole limit.
         let is_too_large = role == Role::Branch
             && from.member() >= Db::CLASSIC
             && self.store.view().whole_bytes(from)

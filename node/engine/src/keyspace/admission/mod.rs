@@ -1,17 +1,20 @@
-//! The rule by which memory limits admit writes, from [`FOURTH_ENGINE`](crate::FOURTH_ENGINE) on.
+//! Admission of writes under memory limits, since [`FOURTH_ENGINE`](crate::FOURTH_ENGINE).
 //!
-//! A command, a transaction or a script that may add data is admitted if the content is below the limit when it
-//! begins. It then runs to its end. That holds for the shard's limit, and for the limit of a family of databases.
+//! A command, transaction or script that may add data is admitted if usage is below the limit when
+//! it starts, and then runs to completion. This applies to both the shard's limit and a database
+//! family's.
 //!
-//! Nothing may overshoot a limit by more than a margin. A single command knows its size before its first change, and
-//! asks ([`reserve`]). A transaction or a script does not. Its leader finds out before the log, on trial where
-//! there is doubt, and refuses it whole.
+//! No write may exceed a limit by more than a margin. A single command knows its size up front and
+//! reserves it ([`reserve`]). A transaction or script does not, so the leader checks before
+//! proposing it, by speculative execution if in doubt, and rejects it as a whole.
 //!
-//! A limit under which keys are evicted refuses only what it could never hold. Its leader evicts behind the writes.
+//! With eviction enabled, a limit rejects only writes that could never fit. The leader evicts after
+//! the writes.
 //!
-//! Commands that a full family still executes may [grow](growth) it a little further.
+//! Commands that remain allowed in a full family may [grow](growth) it slightly further.
 //!
-//! Replicas decide alike, since they count the same content under the same limits. No estimate has a say here.
+//! Replicas decide identically, since they count the same content against the same limits.
+//! Estimates play no part.
 
 mod growth;
 mod reserve;
@@ -25,41 +28,43 @@ use cairn_store::{Db, Store, StoreError, View};
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::tenants::{self, TenantNotes};
 
-/// A limit may be overshot by this part of it, within these bounds. The pool keeps more than twice as much free.
+/// The margin is the limit divided by this, clamped to the bounds below. The pool keeps more than
+/// twice that free.
 pub(crate) const MARGIN_PART: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 32 << 10;
 const MARGIN_BYTES_MAX: u64 = 16 << 20;
-/// Eviction may lag so far behind twice a family's limit. More than that are data which the policy cannot evict.
+/// How far eviction may lag beyond twice a family's limit. Anything more is data that the policy
+/// cannot evict.
 const LAG_BYTES: u64 = 64 << 20;
 const TENANT_LAG_BYTES: u64 = 4 << 20;
 
-/// A limit, and the content that it counts.
+/// A memory limit and its current usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gauge {
-    /// The family that it is of; None for the shard's.
+    /// The limit's family; None for the shard's limit.
     pub(crate) family: Option<Db>,
     pub(crate) limit_bytes: u64,
-    /// It is 0 before the switch to the fourth engine.
+    /// Allowed overshoot; 0 before engine version 4.
     pub(crate) margin_bytes: u64,
     pub(crate) held_bytes: u64,
-    /// Keys are evicted behind a write, so the content is in nobody's way.
+    /// Eviction follows writes, so existing content does not block them.
     pub(crate) evicts: bool,
 }
 
 impl Gauge {
-    /// None without a limit.
+    /// Returns the shard's gauge, or None without a limit.
     pub(crate) fn of_shard(store: &Store) -> Option<Gauge> {
         (store.limit_bytes() > 0).then(|| {
             Gauge::new(store, store.admitted_bytes(store.limit_bytes()), store.content_bytes())
         })
     }
 
-    /// The same, where keys are evicted behind a write or are not.
+    /// Sets whether eviction follows writes.
     pub(crate) fn evicting(self, evicts: bool) -> Gauge {
         Gauge { evicts, ..self }
     }
 
-    /// That of a database's family; None without a limit.
+    /// Returns the gauge of a database's family, or None without a limit.
     pub(crate) fn of_family(store: &Store, db: Db) -> Result<Option<Gauge>, StoreError> {
         if !store.view().may_have_block(db) {
             return Ok(None);
@@ -94,23 +99,24 @@ impl Gauge {
         Gauge { family: None, limit_bytes, margin_bytes, held_bytes, evicts: false }
     }
 
-    /// Whether nothing may begin that adds data: not even an empty key fits below the limit.
+    /// Whether growing writes must be rejected because not even an empty key fits.
     pub(crate) fn is_full(&self) -> bool {
         !self.evicts && self.held_bytes.saturating_add(Store::cost(0, 0)) > self.limit_bytes
     }
 
-    /// The most content that a write may leave.
+    /// Returns the maximum usage after a write.
     pub(crate) fn ceiling_bytes(&self) -> u64 {
         self.limit_bytes.saturating_add(self.margin_bytes)
     }
 
-    /// How many bytes may be added where `freed_bytes` go; None if there are too many even without.
+    /// Returns the headroom after freeing `freed_bytes`, or None if usage would still exceed the
+    /// ceiling.
     pub(crate) fn left_bytes(&self, freed_bytes: u64) -> Option<u64> {
         let stays_bytes = if self.evicts { 0 } else { self.held_bytes.saturating_sub(freed_bytes) };
         self.ceiling_bytes().checked_sub(stays_bytes)
     }
 
-    /// Whether `bytes` may be added where `freed_bytes` go.
+    /// Whether `bytes` fit after freeing `freed_bytes`.
     pub(crate) fn takes(&self, bytes: u64, freed_bytes: u64) -> bool {
         self.left_bytes(freed_bytes).is_some_and(|left_bytes| bytes <= left_bytes)
     }
@@ -133,7 +139,7 @@ impl Gauge {
     }
 }
 
-/// The limits that a write may add data under.
+/// The limits that a write's growth is charged to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Adds {
     pub(crate) to_shard: bool,
@@ -151,42 +157,42 @@ impl Adds {
                 to_family: Some(target()).filter(|target| target.family() != db.family()),
             },
             Space::Copy => Adds::under(target()),
-            // A fork shares all that it has. Redis gives fields deadlines when it is full, too.
+            // A fork shares all its data. Redis also allows setting field TTLs when full.
             Space::Family | Space::FieldDeadlines => Adds::default(),
-            // A merge asks once it knows whether it adds anything.
+            // A merge checks admission once it knows whether it adds anything.
             Space::Merged => Adds::default(),
-            // Users and scripts lie in the hidden database, and a full node takes them.
+            // Users and scripts, in the hidden database, are accepted even when memory is full.
             _ if spec.flags.contains(Flags::DENYOOM) && db != Db::STAGE => Adds::under(db),
             _ => Adds::default(),
         }
     }
 
-    /// All limits that hold for a database.
+    /// Returns all limits that apply to a database.
     pub(crate) fn under(db: Db) -> Adds {
         Adds { to_shard: true, to_family: Some(db) }
     }
 }
 
-/// What was decided for all operations of the transaction that is being executed.
+/// The admission decision for the current transaction.
 #[derive(Debug, Default)]
 pub(crate) enum Verdict {
-    /// Nothing: each operation is judged by itself.
+    /// Undecided: each operation is checked individually.
     #[default]
     Open,
     Admitted,
     Refused(WireError),
 }
 
-/// What the engine knows of the room under its limits.
+/// The engine's admission state.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
-    /// Content that the shard's limit admits for sure. It is never more than the store would admit, and when it runs
-    /// out the store decides. So no decision depends on this figure, which differs between replicas.
+    /// Cached lower bound on the headroom under the shard's limit. When it runs out, the store is
+    /// consulted. So no decision depends on this value, which differs between replicas.
     pub(crate) ahead_bytes: u64,
     pub(crate) verdict: Verdict,
-    /// The leader evicts behind the entry or the trial that is under way.
+    /// The leader evicts after the current entry or speculative execution.
     pub(crate) evicts_behind: bool,
-    /// The pool may grow beyond its limit for the trial that is under way.
+    /// The current speculative execution may grow the pool beyond its limit.
     pub(crate) trial_may_exceed: bool,
     /// The bytes that a tenant's command has reserved so far.
     pub(crate) reserved_bytes: u64,
@@ -194,12 +200,12 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Counting the content takes a look at every database, so it is done for this many bytes at once.
+    /// Headroom cached per check, since computing usage visits every database.
     const AHEAD_BYTES: u64 = 1 << 20;
-    /// What each write is taken to add without asking, such as a root block.
+    /// Assumed unreserved growth per write, such as a root block.
     pub(crate) const UNASKED_BYTES: u64 = 1 << 10;
 
-    /// For changes that add content without having asked.
+    /// Clears the cached headroom. Call on growth that was not reserved.
     pub(crate) fn forget(&mut self) {
         self.ahead_bytes = 0;
     }
@@ -209,7 +215,7 @@ impl Room {
         Gauge::of_shard(store).map(|shard| shard.evicting(self.evicts_behind))
     }
 
-    /// The same, unless its content is far below the limit or in nobody's way.
+    /// Returns the shard's gauge, unless usage is far below the limit or eviction follows.
     #[inline]
     pub(crate) fn gauge_if_near(&mut self, store: &Store) -> Option<Gauge> {
         if self.ahead_bytes > 0 || self.evicts_behind {
@@ -226,7 +232,7 @@ impl Room {
     }
 }
 
-/// The limit of a database's family, and how keys make room under it; None without a limit.
+/// Returns the limit and eviction policy of a database's family, or None without a limit.
 pub(crate) fn limit_of(
     view: &View<'_>,
     db: Db,

@@ -1,7 +1,7 @@
-//! How a single command asks for room before its first change.
+//! Space reservation by a single command, before its first change.
 //!
-//! Before the switch to the fourth engine this is the only rule: each change is refused that would pass a limit, be it
-//! in the middle of a transaction.
+//! Before engine version 4 this is the only rule: any change that would exceed a limit is rejected,
+//! even in the middle of a transaction.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
 impl WriteContext<'_> {
-    /// Makes sure that `bytes` more of content are admitted, or answers that memory is full.
+    /// Reserves `bytes`, or fails with an OOM error.
     #[inline]
     pub(crate) fn reserve(&mut self, bytes: u64) -> Outcome {
         self.reserve_in(self.db, bytes)
     }
 
-    /// The same for another database.
+    /// Reserves `bytes` in the given database.
     #[inline]
     pub(crate) fn reserve_in(&mut self, db: Db, bytes: u64) -> Outcome {
         if self.store.view().may_have_block(db) {
@@ -49,8 +49,8 @@ impl WriteContext<'_> {
         self.admit_to_shard(db, bytes)
     }
 
-    /// Makes sure that all values of a command are admitted, before the first of them reserves its own room. Its
-    /// arguments come to `bytes`, without those that were staged.
+    /// Checks that all of a command's values fit before any is reserved individually. `bytes`
+    /// excludes staged arguments.
     pub(crate) fn admit_values(&self, bytes: u64) -> Outcome {
         if self.store.has_fourth_engine() {
             self.admit_to_family(self.db, bytes.saturating_add(self.staged_bytes()?))?;
@@ -58,14 +58,14 @@ impl WriteContext<'_> {
         self.admit_to_shard(self.db, bytes)
     }
 
-    /// Makes sure that a value is admitted which lies staged, and so is among the shard's content already.
+    /// Checks admission of a staged value, which already counts towards the shard's usage.
     pub(crate) fn admit_staged(&self, bytes: u64) -> Outcome {
         self.admit_to_family(self.db, bytes)?;
         if self.store.has_fourth_engine() { self.admit_to_shard(self.db, 0) } else { Ok(()) }
     }
 
-    /// Makes sure that a value of `bytes` is worth gathering on the heap. One that is larger than all that the shard
-    /// may hold never is.
+    /// Checks that a value of `bytes` could be stored before building it on the heap. One larger
+    /// than the shard's ceiling always fails.
     pub(crate) fn admit_gathered(&self, bytes: u64) -> Outcome {
         match Gauge::of_shard(&self.store) {
             Some(shard) if bytes > shard.ceiling_bytes() => Err(WireError::OutOfMemory.into()),
@@ -73,7 +73,7 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Makes sure that the family of a database admits `bytes` more. Where it can give up keys it does so afterwards.
+    /// Checks that a database's family admits `bytes` more. Any eviction happens afterwards.
     #[inline(never)]
     pub(crate) fn admit_to_family(&self, db: Db, bytes: u64) -> Outcome {
         if self.is_arriving || self.runs_to_its_end() {
@@ -85,8 +85,8 @@ impl WriteContext<'_> {
         }
     }
 
-    /// Makes sure that a merge is admitted which adds `bytes`. If its branch goes with `going_bytes`, the content only
-    /// changes its place, and a full limit takes that too.
+    /// Checks admission of a merge that adds `bytes`. If the branch is dropped, freeing
+    /// `going_bytes`, data only moves, which is allowed even at the limit.
     pub(crate) fn admit_merge(&self, bytes: u64, going_bytes: Option<u64>) -> Outcome {
         let bytes = bytes.saturating_sub(going_bytes.unwrap_or(0));
         let refuses = |it: &Gauge| {
@@ -109,8 +109,8 @@ impl WriteContext<'_> {
         if fits { Ok(()) } else { Err(gauge.refusal().into()) }
     }
 
-    /// Whether nothing may be refused any more: the command has changed something, is part of an admitted
-    /// transaction, or takes out of one key what it puts into another.
+    /// Whether the command can no longer be rejected: it has already made a change, is part of an
+    /// admitted transaction, or only moves data between keys.
     fn runs_to_its_end(&self) -> bool {
         self.store.has_fourth_engine()
             && (matches!(self.room.verdict, Verdict::Admitted)
@@ -118,8 +118,8 @@ impl WriteContext<'_> {
                 || self.command.spec().space == Space::Moved)
     }
 
-    /// The content that goes for sure when the command writes to `db`: the values that it replaces, and the staged
-    /// arguments that it copies.
+    /// Returns the bytes that a write to `db` is certain to free: overwritten values and copied
+    /// staged arguments.
     #[cold]
     fn freed_bytes(&self, gauge: &Gauge, db: Db) -> Outcome<u64> {
         let Some(op) = self.op.filter(|_| db == self.db) else { return Ok(0) };
