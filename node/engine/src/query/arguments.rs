@@ -4,7 +4,7 @@ use cairn_protocol::command::Args;
 
 use crate::base::failure::{Failure, Outcome};
 
-/// A number, and so many arguments.
+/// Parses a count followed by that many arguments.
 pub(crate) fn counted<'a>(args: &mut Args<'a>, option: &str) -> Outcome<Vec<&'a [u8]>> {
     let count = args.uint().map_err(|_| {
         Failure::text(format!("ERR {option} needs the number of its arguments behind it"))
@@ -53,12 +53,13 @@ pub(crate) fn property_name(word: &[u8]) -> Vec<u8> {
     word.strip_prefix(b"@").unwrap_or(word).to_vec()
 }
 
-/// A count as an index into memory.
+/// Converts to `usize`, saturating.
 pub(crate) fn size(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// The error for an option that a command lacks. `refused` has the reasons for those that other servers know.
+/// Returns the error for an unknown option. `refused` explains options that only other servers
+/// support.
 pub(crate) fn unknown(command: &str, word: &[u8], refused: &[(&str, &str)]) -> Failure {
     let found = refused.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     Failure::text(match found {

@@ -10,12 +10,12 @@ use crate::values::json::{self, Document, Kind, Node};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: usize = 100;
-/// The strength of `**`, which alone binds from the right.
+/// Precedence of `**`, the only right-associative operator.
 const POWER: u8 = 5;
 
 type Binary = fn(&Value<'_>, &Value<'_>) -> f64;
 
-/// Operators with the strength by which they bind. Longer ones stand before their beginnings.
+/// Operators and their precedence. Longer tokens precede their prefixes.
 const OPERATORS: [(&[&str], u8, Binary); 15] = [
     (&["or", "||"], 0, |a, b| (a.holds() || b.holds()).into()),
     (&["and", "&&"], 1, |a, b| (a.holds() && b.holds()).into()),
@@ -47,7 +47,7 @@ fn number(text: &[u8]) -> Option<f64> {
 }
 
 impl<'a> Value<'a> {
-    /// An object is no value, and neither is an array with one in it.
+    /// Returns None for an object, or an array containing one.
     fn of(node: &Node<'a>) -> Option<Value<'a>> {
         Some(match node.kind() {
             Kind::Null => Value::Null,
@@ -96,12 +96,12 @@ enum Term<'a> {
     Literal(Value<'a>),
     Member(&'a [u8]),
     Not(Box<Term<'a>>),
-    /// Each operator takes the value of all that stands before it.
+    /// Operators applied left to right.
     Chain(Box<Term<'a>>, Vec<(Binary, Term<'a>)>),
 }
 
 impl Term<'_> {
-    /// None if the object lacks any member that the term names, even one beside a true `or`.
+    /// Returns None if any referenced member is missing, even one in an `or` that is already true.
     fn value<'v>(&'v self, object: Option<&Node<'v>>) -> Option<Cow<'v, Value<'v>>> {
         Some(Cow::Owned(match self {
             Term::Literal(value) => return Some(Cow::Borrowed(value)),
@@ -138,7 +138,7 @@ impl<'a> Condition<'a> {
         Ok(Condition { root, text_bytes: text.len() as u64, members: parser.members })
     }
 
-    /// Whether it holds for these attributes. A text that is no JSON object has no members.
+    /// Evaluates the filter. Attributes that are not a JSON object have no members.
     pub(crate) fn holds(&self, attributes: &[u8], budget: &mut Budget) -> Outcome<bool> {
         budget.read(self.text_bytes + (self.members + 4) * attributes.len() as u64)?;
         let parsed = json::parse(attributes, None).ok();
@@ -155,7 +155,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    /// Leaves out blanks, and reads `token` if it stands behind them.
+    /// Skips whitespace, then consumes `token` if present.
     fn eat(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
         self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
@@ -166,7 +166,7 @@ impl<'a> Parser<'a> {
         self.rest.split_off(..len).unwrap_or_default()
     }
 
-    /// Operands with operators between them that bind at least so strongly.
+    /// Parses operands joined by operators of precedence `least` or higher.
     fn chain(&mut self, least: u8, depth: usize) -> Option<Term<'a>> {
         let (first, mut rest) = (self.operand(depth)?, Vec::new());
         while let Some((_, strength, operator)) =
@@ -206,7 +206,7 @@ impl<'a> Parser<'a> {
             return Some(Value::Null);
         }
         if let Some(quote) = ["'", "\""].into_iter().find(|quote| self.eat(quote)) {
-            // A backslash keeps a quote from ending the text, and stays in it.
+            // A backslash escapes a quote and is kept in the string.
             let mut is_escaped = false;
             let text = self.take_while(|byte| {
                 let belongs = is_escaped || [byte] != quote.as_bytes();

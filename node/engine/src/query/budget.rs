@@ -1,33 +1,33 @@
-//! The work and the memory that one query may take. A query that needs more is an error, never a shorter reply.
+//! Per-query work and memory limits. Exceeding one is an error, never a truncated reply.
 //!
-//! Memory is charged before it is taken, so a query that is refused has never had more than its budget.
+//! Memory is charged before it is allocated, so even a rejected query stays within its budget.
 
 use crate::base::failure::{Failure, Outcome};
 use crate::values::json::{Node, Path, Work};
 
-/// Elements that a query may look at: some seconds.
+/// Maximum elements visited per query: a few seconds.
 const WORK_MAX: u64 = 100_000_000;
-/// Elements that it may look at while others wait for the shard's lock: some 50 us.
+/// Maximum elements visited under the shard's lock: about 50 us.
 const WORK_UNDER_LOCK: u64 = 1000;
-/// Bytes that its rows may take.
+/// Maximum size of a query's rows.
 const MEMORY_MAX: u64 = 1 << 30;
-/// Bytes that are copied in the time of one element.
+/// Bytes copied that cost as much as one element.
 const BYTES_AN_ELEMENT: u64 = 256;
-/// Bytes that are searched or compared in that time.
+/// Bytes searched or compared that cost as much as one element.
 const READ_BYTES_AN_ELEMENT: u64 = 64;
-/// Values of a document that a path looks at in that time.
+/// JSON values visited that cost as much as one element.
 const LOOKS_AN_ELEMENT: u64 = 4;
-/// Small steps that are made in that time.
+/// Small steps that cost as much as one element.
 const STEPS_AN_ELEMENT: u64 = 8;
 
-/// The share of both that a query has used.
+/// The work and memory that a query has used.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
-    /// Others wait for the shard's lock: a query that takes long is put off.
+    /// The query holds the shard's lock, so it is deferred if slow.
     is_brief: bool,
     pub(crate) work: u64,
     bytes: u64,
-    /// Bytes that were read, and are too few for an element.
+    /// Bytes read that do not yet add up to one element.
     read_bytes: u64,
 }
 
@@ -36,12 +36,12 @@ impl Budget {
         Budget { is_brief, ..Budget::default() }
     }
 
-    /// A budget of only so many elements.
+    /// Creates a budget limited to `elements`.
     pub(crate) fn of_elements(elements: u64) -> Budget {
         Budget { work: WORK_MAX - elements, ..Budget::default() }
     }
 
-    /// Counts elements that are looked at.
+    /// Charges for visited elements.
     #[inline]
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
         cairn_protocol::fuel::burn(elements.min(1 << 10) as usize);
@@ -72,7 +72,7 @@ impl Budget {
         self.read(steps.saturating_mul(READ_BYTES_AN_ELEMENT / STEPS_AN_ELEMENT))
     }
 
-    /// The matches of a path; the values that it looks at are counted.
+    /// Returns a path's matches, charging for the values visited.
     pub(crate) fn find<'d>(&mut self, path: &Path, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
         let mut work = if self.is_brief { Work::under_lock() } else { Work::for_document(&root) };
         let allowed = work.left();
@@ -80,32 +80,32 @@ impl Budget {
         self.charge((allowed - work.left()) / LOOKS_AN_ELEMENT).map(|()| matches)
     }
 
-    /// Refuses work before it is begun, if it could not be ended.
+    /// Checks that this work would fit, without charging it.
     pub(crate) fn may_charge(mut self, elements: u64) -> Outcome {
         self.charge(elements)
     }
 
-    /// Refuses bytes before they are made, if they could not be kept.
+    /// Checks that this allocation would fit, without charging it.
     pub(crate) fn may_hold(mut self, bytes: u64) -> Outcome {
         self.hold(bytes)
     }
 
-    /// The bytes that are kept now.
+    /// Returns the memory currently charged.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Gives back all but so many bytes. The work of making them stays charged.
+    /// Lowers the memory charge to `bytes`. The work stays charged.
     pub(crate) fn release_to(&mut self, bytes: u64) {
         self.bytes = self.bytes.min(bytes);
     }
 
-    /// Gives back bytes that were freed.
+    /// Releases the charge for freed memory.
     pub(crate) fn release(&mut self, bytes: u64) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Counts bytes that are about to be made and kept.
+    /// Charges for memory about to be allocated.
     pub(crate) fn hold(&mut self, bytes: u64) -> Outcome {
         self.bytes = self.bytes.saturating_add(bytes);
         cairn_protocol::fuel::hold(self.bytes as usize);

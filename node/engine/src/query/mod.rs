@@ -1,4 +1,4 @@
-//! Search without an index: words, the syntax of queries, expressions and pipelines.
+//! The index-independent parts of search: text analysis, query syntax, expressions and pipelines.
 
 pub(crate) mod arguments;
 pub(crate) mod attributes;

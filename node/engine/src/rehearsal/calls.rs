@@ -1,7 +1,7 @@
-//! What a script may call, and how what it may not call is refused.
+//! Checks and dispatches the commands that a script calls.
 //!
-//! Errors are those of Redis 7, without what Redis adds about the place in the script. Commands that wait
-//! elsewhere find something at once here, or answer as if their time were over.
+//! Errors match Redis 7, without its script location suffix. Blocking commands either succeed
+//! immediately or reply as if they had timed out.
 
 use cairn_protocol::command::blocking::{self, Attempt, Shape, may_wait};
 use cairn_protocol::command::databases;
@@ -18,38 +18,40 @@ use crate::base::failure::Fatal;
 use crate::commands::sort;
 use crate::values::rdb::newer::in_known_form;
 
-/// What a script may do.
+/// A script's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rights {
     /// It may write.
     pub writes: bool,
-    /// No limit refuses its first write: it was admitted as a whole, or has the flag `allow-oom`.
+    /// Its first write skips the memory check: the script was admitted as a whole or has
+    /// `allow-oom`.
     pub is_admitted: bool,
-    /// Databases that there are.
+    /// Number of databases.
     pub databases: u64,
-    /// The newest engine that every member has: what a newer one brought it may not write.
+    /// The newest engine version that all members support. Writes that need a newer one are
+    /// rejected.
     pub engine_version: u16,
 }
 
-/// The commands of one script, which may choose a database for itself.
+/// Dispatches one script's commands and tracks its selected database.
 pub(super) struct Calls<'s> {
     rights: Rights,
     pub(super) db: Db,
-    /// Who may not do everything.
+    /// The user, if restricted by ACLs.
     pub(super) user: Option<Vec<u8>>,
     /// That user's home, as of the last command.
     home: Option<u64>,
-    /// Is called before anything is read.
+    /// Called before each read.
     pub(super) note_read: Option<NoteRead<'s>>,
 }
 
 impl Calls<'_> {
-    /// Those of a script that a client sent who uses `db`.
+    /// Creates a dispatcher for a client that has selected `db`.
     pub(super) fn new(db: Db, rights: Rights, user: Option<&[u8]>) -> Self {
         Calls { rights, db, user: user.map(<[u8]>::to_vec), home: None, note_read: None }
     }
 
-    /// Whether the script's user may execute a command; None when there is none such.
+    /// Whether the script's user may execute a command; None if the command is invalid.
     pub(super) fn permits(&self, stage: &mut dyn Stage, argv: Argv<'_>) -> Option<bool> {
         let spec = resolve(argv).ok()?;
         let denied = |user: &Vec<u8>| stage.permit(user, (spec, self.db, argv), false).is_err();
@@ -102,7 +104,7 @@ impl Calls<'_> {
         Ok(())
     }
 
-    /// The words that the engine has to get for a command; None if they are the script's.
+    /// Rewrites database arguments to absolute numbers. None if nothing needs rewriting.
     fn in_numbers(
         &self,
         stage: &mut dyn Stage,
@@ -118,7 +120,7 @@ impl Calls<'_> {
         Ok(words?.or_else(|| databases::from_home(self.home?, spec.id, argv)))
     }
 
-    /// Executes what is tried for a command that waits elsewhere.
+    /// Executes the non-blocking form of a blocking command.
     fn attempt(
         &mut self,
         rehearsal: &mut Rehearsal,
@@ -146,7 +148,7 @@ impl Calls<'_> {
         Ok(())
     }
 
-    /// Executes a command that the engine answers, if the shard has its keys.
+    /// Executes an engine command, if the shard owns its keys.
     fn execute(
         &mut self,
         rehearsal: &mut Rehearsal,
@@ -163,7 +165,8 @@ impl Calls<'_> {
         {
             w.error(&refusal);
         } else {
-            // As in Redis, a script that has called any write goes on, whatever came of that write.
+            // As in Redis, a script is exempt from memory checks after its first write, even a
+            // failed one.
             self.rights.is_admitted |= spec.is_write();
             if let Some(note) = self.note_read.filter(|_| spec.answered_by == AnsweredBy::Read) {
                 note(spec, argv);
@@ -197,12 +200,12 @@ impl Calls<'_> {
         Ok(told == b"+set\r\n")
     }
 
-    /// Whether a command is for all shards that have keys of the database. One from 1 on is whole on one.
+    /// Whether a command spans shards. Databases other than 0 are never split.
     fn is_for_all(&self, spec: &Spec) -> bool {
         matches!(spec.shards, Shards::All(_)) && (self.db == Db(0) || spec.space == Space::All)
     }
 
-    /// The row of a command that this script may call.
+    /// Resolves a command and checks that this script may call it.
     fn admit(&self, argv: Argv<'_>) -> Result<&'static Spec, WireError> {
         let spec = resolve(argv).map_err(|error| match error {
             WireError::WrongArity(_) => {
@@ -226,7 +229,7 @@ impl Calls<'_> {
         Ok(spec)
     }
 
-    /// Answers what the server answers clients, as far as it concerns the script alone; false when it does not.
+    /// Handles the server commands that need only script-local state. Returns false for others.
     fn answer(&mut self, spec: &Spec, now_us: u64, argv: Argv<'_>, w: &mut Writer<'_>) -> bool {
         match spec.id {
             CommandId::Ping if argv.len() > 2 => w.error(&WireError::WrongArity(spec.name)),
@@ -236,7 +239,7 @@ impl Calls<'_> {
             },
             CommandId::Echo => w.bulk(&argv[1]),
             CommandId::Time => {
-                // A script sees one moment from its first command to its last.
+                // Time is frozen while a script runs.
                 w.array(2);
                 w.bulk((now_us / 1_000_000).to_string().as_bytes());
                 w.bulk((now_us % 1_000_000).to_string().as_bytes());

@@ -1,7 +1,7 @@
-//! The interpreters of one replica: one for each tenant that has run scripts of late, and one for all other clients.
+//! A replica's interpreters: one per recently active tenant, and one for all other clients.
 //!
-//! A tenant's scripts lie in the pool, so its interpreter may be dropped at any time. That loses what a change of the
-//! leader loses too: the state of Lua.
+//! A tenant's scripts are stored in the pool, so its interpreter can be dropped at any time. Only
+//! the Lua state is lost, as on a leader change.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +14,37 @@ use crate::base::failure::Fatal;
 use crate::keyspace::admission::limit_of;
 use crate::script::Machine;
 
-/// The least that a tenant's Lua may take, its garbage included.
+/// Lower bound of a tenant's Lua memory limit, which includes garbage.
 const LUA_BYTES_MIN: usize = 8 << 20;
-/// About what an interpreter takes that Lua does not count.
+/// Approximate interpreter overhead that Lua does not count.
 const FIXED_BYTES: usize = 64 << 10;
-/// An interpreter that was not used for so long is dropped.
+/// Idle time after which an interpreter is dropped.
 const IDLE_MS: u64 = 300_000;
 
-/// Executes scripts, and knows which there are.
+/// Executes scripts and tracks which are loaded.
 pub struct Scripts {
     common: Interpreter,
-    /// By their hidden databases.
+    /// Tenant interpreters, keyed by hidden database.
     tenants: BTreeMap<Db, Box<OfTenant>>,
-    /// The sum of their bytes.
+    /// Total size of the tenant interpreters.
     tenants_bytes: usize,
-    /// Those whose scripts were changed by a trial that may still be taken back.
+    /// Tenants whose scripts may have speculative changes.
     unsettled: Vec<Db>,
-    /// When idle ones were last looked for.
+    /// Time of the last sweep for idle interpreters.
     swept_ms: u64,
-    /// What [`Scripts::moment_us`] said last.
+    /// The last result of [`Scripts::moment_us`].
     last_us: u64,
 }
 
 struct OfTenant {
     interpreter: Interpreter,
-    /// The state of the hidden database that the interpreter knows. A move or a rollback may have changed it.
+    /// The last seen state of the hidden database. Migration or rollback may have changed it.
     seen: Stamp,
     used_ms: u64,
     bytes: usize,
 }
 
-/// Tells the states of a hidden database apart.
+/// Detects changes to a hidden database.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Stamp {
     written_ms: u64,
@@ -54,7 +54,7 @@ struct Stamp {
 impl Stamp {
     fn of(view: View<'_>, db: Db) -> Stamp {
         let view = view.knowing(db);
-        // Damage is told by whoever scrubs.
+        // The scrubber reports any corruption.
         let (written_ms, _) = view.used_and_ttl_ms(db).unwrap_or_default().unwrap_or_default();
         Stamp { written_ms, bytes: view.content_bytes(db) }
     }
@@ -67,7 +67,8 @@ impl std::fmt::Debug for Scripts {
 }
 
 impl Scripts {
-    /// One whose common machine takes so much memory at most. All tenants together keep as much between two scripts.
+    /// Creates the interpreters. The limit applies to the shared one, and separately to all
+    /// tenants' combined between scripts.
     pub fn new(memory_limit_bytes: usize) -> Scripts {
         Scripts {
             common: Interpreter::new(Machine::new(memory_limit_bytes), Db::STAGE),
@@ -79,29 +80,28 @@ impl Scripts {
         }
     }
 
-    /// What `TIME` tells the scripts that are executed next: the time of their operations, to the microsecond that
-    /// the caller's clock shows, but no time that others were told. Programs take it for a name that no two calls
-    /// of a script have in common.
+    /// Returns `TIME` for the next scripts: their operations' timestamp plus the clock's
+    /// microseconds. It is strictly increasing, because applications use it as a unique ID.
     pub fn moment_us(&mut self, now_ms: u64, clock_us: u64) -> u64 {
         const SECOND_US: u64 = 1_000_000;
         let now_us = now_ms.saturating_mul(1000).saturating_add(clock_us % 1000);
-        // So far back goes only a clock that was set back.
+        // Such a large step back means that the clock was set back.
         let is_set_back = self.last_us.saturating_sub(now_us) > SECOND_US;
         self.last_us = if is_set_back { now_us } else { now_us.max(self.last_us + 1) };
         self.last_us
     }
 
-    /// Says whether every replica keeps scripts: until then only this one does.
+    /// Sets whether scripts are replicated. Until then only this replica stores them.
     pub fn set_shared(&mut self, is_shared: bool) {
         self.common.kept.set_shared(is_shared);
     }
 
-    /// Takes note that what was done since the last time is agreed on, or about to be.
+    /// Confirms the pending changes, which are or will be committed.
     pub fn settle(&mut self) {
         self.for_unsettled(|interpreter| interpreter.kept.settle());
     }
 
-    /// Takes note that it is not, and never will be.
+    /// Discards the pending changes, which will never be committed.
     pub fn give_up(&mut self) {
         self.for_unsettled(Interpreter::forget);
     }
@@ -116,16 +116,16 @@ impl Scripts {
         }
     }
 
-    /// Forgets which scripts there are: somebody else may have changed that.
+    /// Invalidates the script caches, since the stored scripts may have changed.
     pub fn forget(&mut self) {
         self.common.forget();
         self.tenants.values_mut().for_each(|tenant| tenant.interpreter.forget());
     }
 
-    /// Executes a command, and appends its reply to `out`.
+    /// Executes a command and appends its reply to `out`.
     ///
     /// # Errors
-    /// As [`Rehearsal::execute`]: nothing that was rehearsed is of use.
+    /// As [`Rehearsal::execute`]. The dry run must be discarded.
     pub fn execute(
         &mut self,
         stage: &mut dyn Stage,
@@ -159,7 +159,7 @@ impl Scripts {
         executed?
     }
 
-    /// The interpreter for a tenant's hidden database, as that is now.
+    /// Returns an up-to-date interpreter for a tenant's hidden database.
     fn of_tenant(&mut self, view: View<'_>, db: Db) -> &mut OfTenant {
         let limit_bytes =
             limit_of(&view, db).unwrap_or_default().map_or(usize::MAX, |it| it.0 as usize);
@@ -182,7 +182,7 @@ impl Scripts {
         tenant
     }
 
-    /// Drops one interpreter that is idle, and as many as take too much. Large ones go sooner than small ones.
+    /// Drops one idle interpreter, then more while over budget, preferring large and idle ones.
     fn make_room(&mut self, now_ms: u64) {
         let idle_ms = |tenant: &OfTenant| now_ms.saturating_sub(tenant.used_ms);
         let mut victim = None;

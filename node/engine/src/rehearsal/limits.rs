@@ -1,7 +1,8 @@
-//! How the memory limits admit a script, or a transaction that holds scripts ([`admission`](crate::keyspace::admission)).
+//! Memory [`admission`](crate::keyspace::admission) for scripts and transactions that contain them.
 //!
-//! A limit that was full at the beginning refuses the first write that may add data. Nothing else is refused on the
-//! way. At the end the whole is refused, if it has overshot a limit by more than the margin.
+//! A limit that was full at the start rejects the first write that may add data. No other write is
+//! rejected midway. At the end, the whole run is rejected if it exceeded a limit by more than the
+//! margin.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Spec;
@@ -15,20 +16,20 @@ use crate::entry::engine::Engine;
 use crate::keyspace::admission::{Adds, Verdict};
 use crate::room::trial::{Baseline, Shortage};
 
-/// What the limits have said to a rehearsal so far.
+/// A dry run's admission state.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     baseline: Baseline,
-    /// A full limit has kept a command or a script from beginning.
+    /// A full limit rejected a command or script before it started.
     refused: Option<Shortage>,
-    /// A write has found no room. Before the switch to the fourth engine that happens to any write.
+    /// A write ran out of memory. Before engine version 4, any write can.
     failed: Option<Shortage>,
-    /// Its writes to the hidden database are functions, which last or are refused. A script that finds no room
-    /// there is only not kept.
+    /// Writes to the hidden database store functions, which must persist or fail. A script that
+    /// does not fit is merely not stored.
     writes_functions: bool,
-    /// The refusal of all that may add data, whatever the limits say.
+    /// An error for all growing writes, regardless of the limits.
     barred: Option<WireError>,
-    /// Its entry can say that it was admitted.
+    /// The entry can be marked as already admitted.
     pub(super) is_logged: bool,
 }
 
@@ -37,7 +38,7 @@ fn damage(source: StoreError) -> Fatal {
 }
 
 impl Admission {
-    /// How the engine is to judge a write that is about to be executed.
+    /// Returns the admission decision for the next write.
     pub(super) fn before_write(
         &mut self,
         engine: &Engine,
@@ -61,12 +62,12 @@ impl Admission {
 }
 
 impl Rehearsal {
-    /// Has it refuse what a full limit would.
+    /// Rejects growing writes with `refusal`, as if a limit were full.
     pub fn bar_growth(&mut self, refusal: WireError) {
         self.admission.barred = Some(refusal);
     }
 
-    /// The refusal of a command by a limit that was full when the rehearsal began.
+    /// Returns an error if a limit that applies to the command was full when the dry run began.
     ///
     /// # Errors
     /// As [`Stage::make_room`].
@@ -83,7 +84,7 @@ impl Rehearsal {
         self.refusal(stage, adds)
     }
 
-    /// The same for a script that says that it writes, and that it must not when memory is full.
+    /// Checks admission of a script that declares writes without `allow-oom`.
     pub(super) fn admit_script(
         &mut self,
         stage: &mut dyn Stage,
@@ -93,7 +94,7 @@ impl Rehearsal {
         self.refusal(stage, Adds::under(db))
     }
 
-    /// The same for functions that are to be stored in the hidden database `db`.
+    /// Checks admission of functions to be stored in the hidden database `db`.
     pub(super) fn admit_functions(
         &mut self,
         stage: &mut dyn Stage,
@@ -120,11 +121,11 @@ impl Rehearsal {
         Ok(Some(self.admission.refused.insert(shortage).refusal.clone()))
     }
 
-    /// The limit for which all that was rehearsed has to be refused, if there is one. A script may go on behind a
-    /// refusal, as in Redis. A transaction has no say in that, and would be done by halves.
+    /// Returns the shortage that rejects the whole dry run, if any. As in Redis, a script may
+    /// continue after a rejected write. A transaction cannot react and would be applied partially.
     ///
     /// # Errors
-    /// The store is damaged.
+    /// The store is corrupt.
     pub fn shortage(&self, store: &Store, is_transaction: bool) -> Result<Option<Shortage>, Fatal> {
         let Admission { baseline, refused, failed, .. } = &self.admission;
         match refused.as_ref().filter(|_| is_transaction).or(failed.as_ref()) {

@@ -1,11 +1,12 @@
-//! Operations that are tried out before they are agreed on: those that a script asks for.
+//! Script dry runs and effects replication.
 //!
-//! A script is executed once, by the shard's leader, on trial. The operations that changed something
-//! there are recorded, and are what the group agrees on: one operation like that of a transaction.
-//! Applied where the rehearsal began, with its time and its seed, they do and answer what they did and
-//! answered in it. So no replica runs scripts, and none need have the same interpreter.
+//! Only the shard's leader runs a script, speculatively. The operations that changed something are
+//! recorded and proposed as one transaction. Applied to the same state with the same timestamp and
+//! seed, they produce the same effects and replies. So replicas never run scripts and need not have
+//! the same interpreter.
 //!
-//! A leader that needs nobody's agreement may keep the trial, and then applies nothing a second time.
+//! A leader that needs no other votes may keep the speculative writes instead of applying them
+//! again.
 
 mod calls;
 mod interpreters;
@@ -44,35 +45,35 @@ use crate::keyspace::admission::Verdict;
 use crate::keyspace::receipts::Kept;
 use crate::room::margin::forks;
 
-/// Bytes of operations that a script may come to, ...
+/// Maximum size of a script's operations.
 const OPERATIONS_BYTES_MAX: usize = 1 << 30;
-/// ... and while some member knows only entries that travel in one message.
+/// The maximum while some member supports only entries that fit in one message.
 const OPERATIONS_BYTES_ONCE: usize = 8 << 20;
 
-/// The operations that a script, or a transaction that holds scripts, comes to.
+/// Records the operations of a script, or of a transaction that contains scripts.
 #[derive(Debug)]
 pub struct Rehearsal {
     at: At,
-    /// When it takes place by the clock of its scripts.
+    /// The time that scripts see.
     now_us: u64,
-    /// From which the operations will draw, once they are one.
+    /// Generates the seeds that the operations will get as a transaction.
     draws: Draws,
-    /// Reads so far: nobody need draw again what they drew.
+    /// Number of reads so far. They are seeded separately, since they are not replayed.
     reads: u64,
     ops: Vec<u8>,
-    /// Bytes that they may come to.
+    /// Size limit for `ops`.
     max_bytes: usize,
     /// The version of the engine that all replicas have.
     engine_version: u16,
     effects: Effects,
-    /// Its operations would do nothing more if they were applied.
+    /// Applying the operations would have no effect beyond the speculative writes.
     is_final: bool,
     admission: Admission,
 }
 
 impl Rehearsal {
-    /// One whose operations will be one with the time and the seed of `at`, for replicas that all have such an
-    /// engine.
+    /// Starts a dry run for a transaction with the timestamp and seed of `at`. All replicas must
+    /// support `engine_version`.
     pub fn new(at: At, engine_version: u16) -> Rehearsal {
         Rehearsal {
             at,
@@ -91,25 +92,25 @@ impl Rehearsal {
         }
     }
 
-    /// The same, which records its operations in a buffer that an earlier one has left.
+    /// Reuses an earlier dry run's buffer.
     #[must_use]
     pub fn in_buffer(self, mut ops: Vec<u8>) -> Rehearsal {
         ops.clear();
         Rehearsal { ops, ..self }
     }
 
-    /// Its buffer, for the next one.
+    /// Returns the buffer for reuse.
     pub fn into_buffer(self) -> Vec<u8> {
         self.ops
     }
 
-    /// Whether the trial has done all that applying its operations would do. Only then may it be
+    /// Whether speculative execution had the operations' full effect. Only then may it be
     /// [kept](Engine::keep_trial).
     pub fn is_final(&self) -> bool {
         self.is_final
     }
 
-    /// The same, whose scripts are told by `TIME` that it is so many microseconds since the Unix epoch.
+    /// Sets the Unix time in microseconds that `TIME` returns to scripts.
     #[must_use]
     pub fn by_clock(self, now_us: u64) -> Rehearsal {
         Rehearsal { now_us, ..self }
@@ -120,36 +121,37 @@ impl Rehearsal {
         &self.ops
     }
 
-    /// Appends the one operation that executes them, with the outcome that a receipt is to keep.
+    /// Appends the transaction of all recorded operations, with the outcome for the dedup record.
     pub fn encode_all(&self, out: &mut Vec<u8>, told: Option<Kept<'_>>) {
         encode_rehearsed(out, &self.ops, self.admission.is_logged, told);
     }
 
-    /// Appends one that only leaves that outcome: for the trial, which has had the operations already.
+    /// Appends an empty transaction that only records the outcome, for speculative state that
+    /// already has the writes.
     pub fn encode_outcome(out: &mut Vec<u8>, told: Kept<'_>) {
         encode_rehearsed(out, &[], true, Some(told));
     }
 
-    /// What all commands did.
+    /// Returns the combined effects of all commands.
     pub fn effects(&self) -> Effects {
         self.effects
     }
 
-    /// Takes note of a script that was not executed, for another shard has its keys.
+    /// Counts a script that was not run because another shard owns its keys.
     pub fn note_elsewhere(&mut self) {
         self.effects.elsewhere += 1;
     }
 
-    /// The microseconds of [`Rehearsal::by_clock`], or else of the time that it was made with.
+    /// Returns the time set by [`Rehearsal::by_clock`], or else the dry run's timestamp.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// Executes a command that the engine answers, whose arity has been checked, in the trial that
-    /// [`Engine::begin_trial`] has begun.
+    /// Executes an engine command, whose arity has been checked, after [`Engine::begin_trial`].
     ///
     /// # Errors
-    /// As [`Engine::apply`]; [`StoreError::Full`] among them: what the trial has written is of no use then.
+    /// As [`Engine::apply`], including [`StoreError::Full`]. The speculative writes must then be
+    /// discarded.
     pub fn execute(
         &mut self,
         engine: &mut Engine,
@@ -160,7 +162,7 @@ impl Rehearsal {
     ) -> Result<(), Fatal> {
         if spec.answered_by == AnsweredBy::Read {
             let at = self.at_of_read();
-            // A key of another shard is an error to the script, and no reason to execute it there.
+            // Another shard's key is an error within the script and must not reroute it.
             self.effects += Effects { elsewhere: 0, ..engine.read(spec, db, argv, &at, w)? };
             return Ok(());
         }
@@ -168,10 +170,10 @@ impl Rehearsal {
         self.record(engine, start, w)
     }
 
-    /// Has a message published when the operations are applied: by every replica, to its own clients.
+    /// Records a message that each replica publishes to its clients on apply.
     ///
     /// # Errors
-    /// The operations come to too much.
+    /// The operations exceed the size limit.
     pub(crate) fn publish(
         &mut self,
         spec: &'static Spec,
@@ -180,7 +182,7 @@ impl Rehearsal {
     ) -> Result<(), Fatal> {
         self.encode(spec, Db(database::tenant(db.0).unwrap_or(0)), argv)?;
         self.is_final = false;
-        // It draws nothing, and has its turn all the same.
+        // It needs no randomness, but still consumes a seed.
         self.draws.bits();
         Ok(())
     }
@@ -199,7 +201,7 @@ impl Rehearsal {
         Ok(start)
     }
 
-    /// Executes a command that only reads; false when it would take long, and then nothing was answered.
+    /// Executes a read-only command. Returns false, without a reply, if it would be slow.
     ///
     /// # Errors
     /// As [`Engine::read`].
@@ -225,7 +227,7 @@ impl Rehearsal {
         At { seed: mix(!self.at.seed.wrapping_add(self.reads)), ..self.at }
     }
 
-    /// Executes the operation that was written behind `start`, and keeps it if it changes anything.
+    /// Executes the operation encoded at `start`, and keeps it if it changes anything.
     fn record(
         &mut self,
         engine: &mut Engine,
@@ -238,12 +240,13 @@ impl Rehearsal {
         })?;
         let verdict = self.admission.before_write(engine, &op)?;
         let spec = op.command.spec();
-        // Commands on consumer groups do not count all their changes, such as the time of a consumer.
+        // Consumer group commands do not count all their changes, such as a consumer's last-seen
+        // time.
         let may_hide_change =
             spec.space == Space::Groups && !engine.note_consumer(&op, self.at.now_ms);
         let mut draws = self.draws.clone();
         let at = At { seed: draws.bits(), ..self.at };
-        // The entry will ask for this version if an operation does more with it.
+        // The entry will require this version if an operation depends on it.
         let version = std::mem::replace(&mut engine.version, self.engine_version);
         let progress = engine.store.trial_progress();
         let reply_start = w.position();
@@ -255,17 +258,17 @@ impl Rehearsal {
         self.admission.after_write(engine, w.since(reply_start));
         let expired = effects.expired > 0 || effects.expired_fields > 0;
         let changed = effects.changed > 0 || expired || effects.evicted > 0;
-        // On trial nobody acts on the limit of a database that has rules.
+        // Speculative writes do not trigger eviction under a database's own limit.
         let may_have_rules = engine.store.view().may_have_block(Db(op.db));
         self.is_final &= spec.changes == ChangedKeys::Named && !may_have_rules;
         // A command that changes more than its named keys may not count its changes.
         let may_change = spec.changes != ChangedKeys::Named || may_hide_change;
-        // A trial has refused a fork, and the log must not do it after all.
+        // Forks are rejected during speculative execution, so they must not be logged.
         if changed || may_change && !forks(op.command) {
             self.draws = draws;
         } else {
             self.ops.truncate(start);
-            // A replay will not see it, although it may have given a value another encoding.
+            // Replay will not see this operation, though it may have re-encoded a value.
             self.is_final &= engine.store.trial_progress() == progress;
         }
         self.effects += effects;
@@ -274,57 +277,58 @@ impl Rehearsal {
 }
 
 impl Engine {
-    /// Begins a trial: what is applied from here on, [`end_trial`](Self::end_trial) takes
-    /// back. One that `may_pause` can be hidden from readers now and then.
+    /// Begins speculative execution, which [`end_trial`](Self::end_trial) rolls back. With
+    /// `may_pause`, it can be temporarily hidden from readers.
     pub fn begin_trial(&mut self, may_pause: bool) {
         self.store.begin_trial(may_pause);
         self.enter_trial();
     }
 
-    /// Whether a trial is under way.
+    /// Whether speculative execution is in progress.
     pub fn is_on_trial(&self) -> bool {
         self.store.is_on_trial()
     }
 
-    /// Shows readers the data as they were before the trial.
+    /// Hides the speculative writes from readers.
     pub fn pause_trial(&mut self) {
         self.store.pause_trial();
         self.derived.indexes.forget_tried();
         self.leave_trial();
     }
 
-    /// Goes on with the trial.
+    /// Resumes speculative execution.
     pub fn resume_trial(&mut self) {
         self.store.resume_trial();
         self.derived.indexes.forget_tried();
         self.enter_trial();
     }
 
-    /// Whether the trial may be kept, if its rehearsals [are final](Rehearsal::is_final). A trial tells no watcher of
-    /// its changes, so it is kept only while there are none.
+    /// Whether the speculative writes may be kept, provided their dry runs [are
+    /// final](Rehearsal::is_final). They send no notifications, so there must be no observers.
     pub fn may_keep_trial(&self) -> bool {
-        // The two are exchanged during a trial.
+        // The two are swapped during speculative execution.
         let watches = &self.no_watches;
         self.store.may_keep_trial() && !watches.is_attended() && !self.derived.indexes.is_tried()
     }
 
-    /// Has the trial's writes count as those of an entry, which [`finish_entry`](Self::finish_entry) ends.
+    /// Keeps the speculative writes as those of an entry, which
+    /// [`finish_entry`](Self::finish_entry) ends.
     ///
     /// # Panics
-    /// Unless it [may be kept](Self::may_keep_trial).
+    /// Unless they [may be kept](Self::may_keep_trial).
     pub fn keep_trial(&mut self) {
         self.store.keep_trial();
         self.set_evicts_behind(false);
         self.leave_trial();
     }
 
-    /// Takes the trial back; does nothing without one.
+    /// Rolls back speculative execution, if any.
     ///
     /// # Errors
-    /// [`Fatal`] when the store is damaged: this replica must apply nothing more.
+    /// [`Fatal`] if the store is corrupt. The replica must stop applying.
     pub fn end_trial(&mut self) -> Result<(), Fatal> {
         if self.store.is_on_trial() {
-            // It may have been cut off anywhere.
+            // Execution may have been interrupted at any point.
             self.break_off();
             self.receipts.discard();
         }
@@ -336,7 +340,7 @@ impl Engine {
         undone.map_err(|source| Fatal { command: "script", source })
     }
 
-    /// Nobody is told of changes that do not last.
+    /// Suppresses notifications for speculative changes.
     fn enter_trial(&mut self) {
         self.set_deaf(true);
         self.room.forget();
@@ -344,7 +348,7 @@ impl Engine {
 
     fn leave_trial(&mut self) {
         self.set_deaf(false);
-        // Whoever counts the operations of the next entry begins anew.
+        // The next entry numbers its operations from zero.
         self.number = 0;
         self.room.forget();
         self.room.verdict = Verdict::Open;

@@ -1,4 +1,5 @@
-//! Names of databases in the commands of a script. A script gives no name a number, and sees one shard.
+//! Resolves database names in a script's commands. Scripts never allocate numbers and see only one
+//! shard.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, databases};
@@ -8,7 +9,7 @@ use cairn_store::{Db, View};
 
 use crate::keyspace::names::{branch_named, number_of};
 
-/// The words of a command with numbers in the place of names; None if there is no name to replace.
+/// Replaces database names with numbers. None if there is nothing to replace.
 pub(super) fn with_numbers(
     view: &View<'_>,
     (home, current): (Option<u64>, Db),

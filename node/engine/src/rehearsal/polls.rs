@@ -1,8 +1,8 @@
-//! Polls: writes that find nothing to do, such as LPOP of an empty list. A leader answers them from a trial, like reads,
-//! so an idle queue causes no log entries.
+//! Polls: writes that turn out to be no-ops, such as LPOP on an empty list. The leader answers them
+//! speculatively, like reads, so an idle queue creates no log entries.
 //!
-//! A poll of a consumer group does change the time at which its consumer was last seen. The leader keeps that time
-//! beside the pool, and lets a poll into the log only when the stored time has become too old.
+//! Polling a consumer group does update the consumer's last-seen time. The leader tracks that
+//! outside the pool, and logs a poll only once the stored time is too stale.
 
 use cairn_protocol::command::spec::{ChangedKeys, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags};
@@ -17,12 +17,12 @@ use crate::entry::engine::Engine;
 use crate::observe::events::EventClasses;
 use crate::observe::recency::consumer_id;
 
-/// How far the stored time of a consumer may lag. A new leader knows only that time.
+/// Maximum staleness of a consumer's stored last-seen time, which is all that a new leader knows.
 const SEEN_LAG_MS: u64 = 60_000;
-/// The same with pending entries, which are lost if a client deletes the consumer as idle.
+/// Maximum staleness with pending entries, which are lost if a client deletes the consumer as idle.
 const SEEN_LAG_PENDING_MS: u64 = 5_000;
 
-/// Whether a command often changes nothing. Reads never do.
+/// Whether a command is a read, or a write that is often a no-op.
 #[inline]
 pub fn may_be_poll(op: &OpRef<'_>) -> bool {
     let spec = op.command.spec();
@@ -43,8 +43,8 @@ pub fn may_be_poll(op: &OpRef<'_>) -> bool {
 }
 
 impl Rehearsal {
-    /// Executes a command in the trial that is under way. True if it needs no log entry, and `w` has its reply.
-    /// Otherwise the trial is to be taken back, and the command executed as usual.
+    /// Executes a command speculatively. Returns true if it needs no log entry, with its reply in
+    /// `w`. Otherwise the caller must roll back and execute it normally.
     ///
     /// # Errors
     /// As [`Rehearsal::execute`].
@@ -67,10 +67,10 @@ impl Rehearsal {
         } else if !self.read_or_defer(engine, spec, db, argv, w)? {
             return Ok(false);
         }
-        // A trial sends no events. The two sets of watches are exchanged during it.
+        // Speculative execution sends no events, and swaps the two sets of watches.
         let has_event = self.effects.misses > 0
             && engine.no_watches.events.wanted().contains(EventClasses::MISSED);
-        // The usual path knows what follows from each error.
+        // Leave errors to the normal path.
         Ok(self.ops.is_empty() && !has_event && !w.since(start).starts_with(b"-"))
     }
 }

@@ -1,7 +1,7 @@
-//! EVAL and its kin: which scripts there are, and what commands about them do.
+//! EVAL, EVALSHA and the SCRIPT commands.
 //!
-//! The leader's alone, like all that is rehearsed. The scripts themselves are replicated: as strings
-//! in a hidden database, under names that no staged argument has, written by ordinary operations.
+//! Like all dry runs, they execute only on the leader. Script bodies are replicated by ordinary
+//! writes, as strings in a hidden database, under names that cannot collide with staged arguments.
 
 mod functions;
 mod payload;
@@ -24,28 +24,28 @@ use crate::script::{Flags, Machine, Script, Sha};
 use functions::Functions;
 pub(crate) use functions::library_codes;
 
-/// A command about scripts, as its client sent it.
+/// A client's scripting command.
 #[derive(Clone, Copy)]
 pub struct Asks<'a> {
-    /// Its row.
+    /// The command table entry.
     pub spec: &'static Spec,
     /// The database of its client.
     pub db: Db,
     /// Its arguments, whose number has been checked.
     pub argv: Argv<'a>,
-    /// What its reply is written in.
+    /// The reply's protocol version.
     pub proto: Proto,
-    /// Databases that there are.
+    /// Number of databases.
     pub databases: u64,
-    /// The newest engine that every member has.
+    /// The newest engine version that all members support.
     pub engine_version: u16,
-    /// Who asks, if that is somebody who may not do everything.
+    /// The user, if restricted by ACLs.
     pub user: Option<&'a [u8]>,
-    /// Is called with each command by which a script is about to read.
+    /// Called before each read by the script.
     pub note_read: Option<NoteRead<'a>>,
 }
 
-/// Takes note of a command that is about to read keys.
+/// A callback for a command that is about to read keys.
 pub type NoteRead<'a> = &'a (dyn Fn(&'static Spec, Argv<'_>) + 'a);
 
 impl std::fmt::Debug for Asks<'_> {
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Asks<'_> {
     }
 }
 
-/// How a command about scripts fails: with a reply, or for good.
+/// A scripting command's error: a reply, or fatal.
 #[derive(Debug)]
 enum Failed {
     Reply(WireError),
@@ -96,13 +96,13 @@ impl Interpreter {
         Interpreter { machine, kept: Registry::new(db), functions: Functions::default() }
     }
 
-    /// Forgets which scripts there are: somebody else may have changed that.
+    /// Invalidates the script and function caches.
     pub(super) fn forget(&mut self) {
         self.kept.forget();
         self.functions = Functions::default();
     }
 
-    /// About the bytes that it takes beside its machine and the sources.
+    /// Returns the functions' approximate heap size, excluding the Lua state and sources.
     pub(super) fn functions_bytes(&self) -> usize {
         self.functions.heap_bytes
     }
@@ -218,7 +218,7 @@ impl Interpreter {
     }
 }
 
-/// What a script or function may do that says this of itself.
+/// Derives a script's or function's permissions from its flags.
 fn rights(
     stage: &mut dyn Stage,
     rehearsal: &mut Rehearsal,
@@ -255,7 +255,7 @@ fn keys_and_args(argv: Argv<'_>) -> Outcome<(Argv<'_>, Argv<'_>)> {
     }
 }
 
-/// Whether what follows SCRIPT FLUSH or FUNCTION FLUSH makes sense.
+/// Whether the arguments of SCRIPT FLUSH or FUNCTION FLUSH are valid.
 fn is_flush(argv: Argv<'_>) -> bool {
     let is_mode =
         |word: &[u8]| word.eq_ignore_ascii_case(b"async") || word.eq_ignore_ascii_case(b"sync");

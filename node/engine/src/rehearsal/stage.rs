@@ -1,4 +1,4 @@
-//! Where a script is executed, and who it asks there.
+//! A script's execution environment and host.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use crate::keyspace::names::name_of;
 use crate::room::trial::Shortage;
 use crate::script::Host;
 
-/// Where a script is executed: on a branch of the data, or on a root that it only reads.
+/// A script's environment: speculative state, or a read-only root.
 pub trait Stage {
-    /// Executes a command that the engine answers, and notes it if it changes anything.
+    /// Executes an engine command and records it if it changes anything.
     ///
     /// # Errors
-    /// As [`Rehearsal::execute`]. The script is to end then.
+    /// As [`Rehearsal::execute`]. The script must abort.
     fn execute(
         &mut self,
         rehearsal: &mut Rehearsal,
@@ -30,47 +30,47 @@ pub trait Stage {
         w: &mut Writer<'_>,
     ) -> Result<(), Fatal>;
 
-    /// Executes an operation that is not the script's, but comes before others in their entry.
+    /// Speculatively executes a non-script operation that precedes others in the same entry.
     ///
     /// # Errors
     /// As [`Engine::try_out`].
     fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal>;
 
-    /// Whether a command names a key that another shard has.
+    /// Whether a command names a key that another shard owns.
     fn lacks(&mut self, command: (&'static Spec, Db, Argv<'_>)) -> bool;
 
-    /// Whether no other shard has any keys.
+    /// Whether this shard owns all keys.
     fn has_all(&mut self) -> bool;
 
-    /// Has `look` see what is there now.
+    /// Calls `look` with the current view.
     fn look(&mut self, look: &mut dyn FnMut(View<'_>));
 
-    /// The engine as the trial has left it so far.
+    /// Returns the engine, including the speculative writes so far.
     ///
     /// # Errors
-    /// The trial is over. The script is to end then.
+    /// Speculative execution has ended. The script must abort.
     fn engine(&mut self) -> Result<&Engine, Fatal>;
 
-    /// Takes note that the shard's limit is in the way.
+    /// Reports that the shard's memory limit blocks a write.
     ///
     /// # Errors
-    /// Keys will be evicted. The script is to end, and is executed again afterwards.
+    /// Keys will be evicted. The script must abort and is retried afterwards.
     fn make_room(&mut self) -> Result<(), Fatal>;
 
-    /// Whether the script may go on.
+    /// Checks whether the script may continue.
     ///
     /// # Errors
-    /// The text of the error that ends it.
+    /// The error text that aborts it.
     fn check(&mut self) -> Result<(), String>;
 
-    /// How long it has been in use; zero where nothing is executed that takes long.
+    /// Returns the time spent so far; zero in environments that run nothing slow.
     fn elapsed(&self) -> Duration;
 
-    /// Has the server answer a command of its own for that restricted user, or for any other. False when it is none
-    /// such, and then nothing was answered.
+    /// Forwards a server command, as the restricted `user` if given. Returns false, without a
+    /// reply, if the server does not handle it.
     ///
     /// # Errors
-    /// As [`Rehearsal::execute`], when the script has to be executed elsewhere for that.
+    /// As [`Rehearsal::execute`], if the script must be rerun in another environment.
     fn ask_server(
         &mut self,
         command: (&'static Spec, Db, Argv<'_>),
@@ -78,14 +78,14 @@ pub trait Stage {
         w: &mut Writer<'_>,
     ) -> Result<bool, Fatal>;
 
-    /// How many clients will get what is published to a channel, or a shard channel.
+    /// Returns the number of subscribers to a channel or shard channel.
     fn receivers(&mut self, db: Db, is_sharded: bool, channel: &[u8]) -> usize;
 
-    /// Whether a user may execute a command in a script. `is_tried`: it is about to be, and a denial is noted.
-    /// Returns the user's home.
+    /// Checks a user's permission for a script's command and returns the user's home. `is_tried`
+    /// marks an actual call, whose denial is logged.
     ///
     /// # Errors
-    /// The reply that tells why not.
+    /// The permission error.
     fn permit(
         &mut self,
         user: &[u8],
@@ -93,10 +93,11 @@ pub trait Stage {
         is_tried: bool,
     ) -> Result<Option<u64>, WireError>;
 
-    /// Takes note of a command that a script has called, for MONITOR.
+    /// Reports a script's command to MONITOR.
     fn trace(&mut self, _command: (&'static Spec, Db, Argv<'_>)) {}
 
-    /// Takes what a script says to the node's log, at one of Redis's levels. `who` is its tenant or its restricted user.
+    /// Writes a script's message to the node's log at a Redis log level. `who` is its tenant or
+    /// restricted user.
     fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]);
 }
 

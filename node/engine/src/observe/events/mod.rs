@@ -1,9 +1,8 @@
-//! What happens to keys, for who wants to be told: keyspace notifications, and clients that keep what they
-//! have read.
+//! Key events, for keyspace notifications and client-side caching.
 //!
-//! Every replica applies the same operations, so each knows the same by itself. While nobody wants to be
-//! told, writers see that where they look whether anybody watches keys ([`watch`](crate::observe::watch)), and
-//! nothing of this runs. Nothing here decides what an operation does.
+//! Every replica applies the same operations and so produces the same events. Without listeners,
+//! the writers' check in [`watch`](crate::observe::watch) skips this code. Events never affect an
+//! operation's result.
 
 mod names;
 
@@ -20,84 +19,85 @@ use parking_lot::Mutex;
 
 pub(crate) use names::Named;
 
-/// Bytes of names that may wait to be told; beyond that none are kept until all are taken.
+/// Maximum size of pending events. Beyond it, events are dropped until the queue is drained.
 const HELD_BYTES_MAX: usize = 64 << 20;
-/// What an event costs beside its name.
+/// Overhead per event, excluding its key.
 const EVENT_BYTES: usize = 72;
 
-/// Kinds of events, a bit each: who listens says which it wants.
+/// A bit set of event classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventClasses(u32);
 
 impl EventClasses {
     /// None.
     pub const NONE: EventClasses = EventClasses(0);
-    /// Of keys of any type: deleted, renamed, given a deadline.
+    /// Type-independent events, such as deletion, renaming and setting a TTL.
     pub const GENERIC: EventClasses = EventClasses(1);
-    /// Of strings.
+    /// String events.
     pub const STRING: EventClasses = EventClasses(1 << 1);
-    /// Of lists.
+    /// List events.
     pub const LIST: EventClasses = EventClasses(1 << 2);
-    /// Of sets.
+    /// Set events.
     pub const SET: EventClasses = EventClasses(1 << 3);
-    /// Of hashes.
+    /// Hash events.
     pub const HASH: EventClasses = EventClasses(1 << 4);
-    /// Of sorted sets.
+    /// Sorted set events.
     pub const ZSET: EventClasses = EventClasses(1 << 5);
-    /// A key's time has passed.
+    /// A key expired.
     pub const EXPIRED: EventClasses = EventClasses(1 << 6);
-    /// A key made room.
+    /// A key was evicted.
     pub const EVICTED: EventClasses = EventClasses(1 << 7);
-    /// Of streams.
+    /// Stream events.
     pub const STREAM: EventClasses = EventClasses(1 << 8);
-    /// A key was made.
+    /// A key was created.
     pub const NEW: EventClasses = EventClasses(1 << 9);
-    /// Of types that modules bring to Redis: JSON documents.
+    /// Events of Redis module types, such as JSON.
     pub const MODULE: EventClasses = EventClasses(1 << 11);
-    /// Somebody looked for a key that is not there.
+    /// A lookup missed.
     pub const MISSED: EventClasses = EventClasses(1 << 10);
-    /// Changes that Redis tells nobody of: no client can ask for them.
+    /// Changes that have no event in Redis. Clients cannot subscribe to them.
     pub(crate) const UNNAMED: EventClasses = EventClasses(1 << 30);
-    /// Not an event of a key: that it may hold something else than before.
+    /// Invalidations for client-side caching; not keyspace events.
     pub const CHANGES: EventClasses = EventClasses(1 << 31);
-    /// Not an event of a key either: what scripts publish. It is told whether anybody listens or not.
+    /// Messages published by scripts. Recorded even without listeners.
     pub const PUBLISHED: EventClasses = EventClasses(1 << 29);
 
-    /// Those of these bits, which another node has sent.
+    /// Decodes the bits sent by another node.
     #[must_use]
     pub const fn from_bits(bits: u32) -> EventClasses {
         EventClasses(bits)
     }
 
-    /// As bits, for another node.
+    /// Returns the bits to send to another node.
     #[must_use]
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// Both together.
+    /// Returns the union.
     #[must_use]
     pub const fn or(self, other: EventClasses) -> EventClasses {
         EventClasses(self.0 | other.0)
     }
 
-    /// Whether all of `other` are among them.
+    /// Whether all classes in `other` are set.
     #[must_use]
     pub const fn contains(self, other: EventClasses) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// These without `other`.
+    /// Returns the set without `other`.
     #[must_use]
     pub const fn without(self, other: EventClasses) -> EventClasses {
         EventClasses(self.0 & !other.0)
     }
 }
 
-/// Something that happened, and the place in the log where it did.
+/// An event and its log position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Noted {
-    /// The entry that did it. All replicas note the same of it, in the same order.
+    /// The entry that caused it. All replicas record the same events for an entry, in the same
+    /// order.
     pub index: LogIndex,
     /// Its kind.
     pub class: EventClasses,
@@ -106,7 +106,7 @@ pub struct Noted {
 }
 
 impl Noted {
-    /// About how many bytes it takes.
+    /// Returns the approximate size in memory.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         EVENT_BYTES
@@ -118,28 +118,29 @@ impl Noted {
     }
 }
 
-/// Something that happened.
+/// An event's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happening {
-    /// An event of a key.
+    /// A keyspace event.
     Event {
-        /// What, by Redis's name for it.
+        /// Redis's event name.
         name: Cow<'static, str>,
-        /// In which database.
+        /// The key's database.
         db: Db,
-        /// To which key.
+        /// The key.
         key: Box<[u8]>,
     },
-    /// A key may hold something else than before.
+    /// A key may have changed.
     Changed {
-        /// In which database; None where a node of an older build tells it.
+        /// The key's database; None if reported by an older build.
         db: Option<Db>,
-        /// Which.
+        /// The key.
         key: Box<[u8]>,
-        /// Who has changed it, a number of the caller's ([`Events::set_origin`]); 0: nobody here.
+        /// The writer's ID from [`Events::set_origin`]; 0 if it is not a local client.
         origin: u64,
     },
-    /// Any key may: of this family, or of all. Database 0 stands for the first sixteen.
+    /// Any key may have changed, in this family or everywhere. Database 0 represents databases 0 to
+    /// 15.
     AllChanged(Option<Db>),
     /// A script has published a message.
     Published {
@@ -154,7 +155,7 @@ pub enum Happening {
     },
 }
 
-/// What has happened and was not told yet.
+/// The queue of undelivered events.
 #[derive(Default)]
 pub struct Events {
     /// Bits of [`EventClasses`].
@@ -162,17 +163,17 @@ pub struct Events {
     /// The log entry whose operations are being executed.
     index: AtomicU64,
     pending: Mutex<Pending>,
-    /// How many were ever put there.
+    /// Total number of events ever queued.
     count: AtomicU64,
-    /// One more than that count at the beginning of the operation that is being executed; 0 between two.
+    /// `count` at the start of the current operation, plus one; 0 between operations.
     open_from: AtomicU64,
-    /// Whether there is any.
+    /// Whether any events are pending.
     has_some: AtomicBool,
-    /// How often all were taken, ...
+    /// Number of times the queue has been drained.
     taken: AtomicU64,
-    /// ... and how often they will have been once all is taken that was whole so far.
+    /// The drain round that will cover all events completed so far.
     due: AtomicU64,
-    /// Called when there is.
+    /// Called when events are pending.
     bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -180,35 +181,36 @@ pub struct Events {
 struct Pending {
     happenings: Vec<Noted>,
     bytes: usize,
-    /// Some were not kept, up to those of this entry.
+    /// Number of dropped events, and the entry of the last one.
     lost: u64,
     lost_upto: LogIndex,
-    /// How often all were taken.
+    /// Number of times the queue has been drained.
     taken: u64,
     origin: u64,
-    /// The count of all events when they began to be held back.
+    /// The total event count when delivery was paused.
     held_from: Option<u64>,
-    /// Keys of the databases that the operation changes, when somebody last looked: one more means that one was made.
+    /// Last seen key count of each database that the operation changes. An increase means that a
+    /// key was created.
     keys: BTreeMap<Db, u64>,
 }
 
-/// A place in the order of events.
+/// A position in the event queue.
 #[derive(Clone, Copy)]
 pub(crate) struct EventMark {
     taken: u64,
     at: usize,
 }
 
-/// What has happened since it was last asked for.
+/// The events since the last drain.
 #[derive(Debug, Default)]
 pub struct Happened {
-    /// In order.
+    /// The events, in order.
     pub happenings: Vec<Noted>,
-    /// How many behind them were dropped, because they were not asked for in time.
+    /// Number of later events dropped because the queue overflowed.
     pub lost: u64,
-    /// The entry that did the last of these.
+    /// The entry of the last dropped event.
     pub lost_upto: LogIndex,
-    /// How often it was asked for by now: [`Events::told_by`] names it by this number.
+    /// This drain's sequence number, as used by [`Events::told_by`].
     pub round: u64,
 }
 
@@ -219,7 +221,7 @@ impl std::fmt::Debug for Events {
 }
 
 impl Events {
-    /// What is to be told.
+    /// Returns the enabled event classes.
     pub fn wanted(&self) -> EventClasses {
         EventClasses(self.wanted.load(Ordering::Relaxed))
     }
@@ -228,17 +230,17 @@ impl Events {
         EventClasses(self.wanted.swap(classes.0, Ordering::Relaxed))
     }
 
-    /// Has `bell` called whenever there is something to tell; the first one counts. It must not take long.
+    /// Installs a callback for pending events. It must be fast. Only the first call takes effect.
     pub fn ring_by(&self, bell: Box<dyn Fn() + Send + Sync>) {
         let _ = self.bell.set(bell);
     }
 
-    /// Says who changes the keys that are changed from now on, until that is said anew.
+    /// Sets the client that subsequent changes are attributed to.
     pub fn set_origin(&self, origin: u64) {
         self.pending.lock().origin = origin;
     }
 
-    /// Takes what has happened, but for the events of an operation that may still fail.
+    /// Drains the queue, except for paused events and those of an operation that may still fail.
     pub fn take(&self) -> Happened {
         let mut pending = self.pending.lock();
         let held = pending.held_from.map_or(0, |from| self.count.load(Ordering::Relaxed) - from);
@@ -246,7 +248,8 @@ impl Events {
         let open = pending.happenings.split_off(whole);
         pending.bytes = open.iter().map(Noted::len_bytes).sum();
         pending.taken += 1;
-        // First, for `ring`: whoever finds nothing there finds who has taken it.
+        // Store this first, so that if `ring` sees an empty queue it also sees the round that
+        // drained it.
         self.taken.store(pending.taken, Ordering::Release);
         self.has_some.store(!open.is_empty(), Ordering::Release);
         Happened {
@@ -257,21 +260,21 @@ impl Events {
         }
     }
 
-    /// The [`Happened::round`] by whose end all is told that was acknowledged until now.
+    /// Returns the [`Happened::round`] that covers all changes acknowledged so far.
     pub fn told_by(&self) -> u64 {
         self.due.load(Ordering::Acquire)
     }
 
-    /// An entry is whole, or a read: rings if there is something to tell.
+    /// Wakes the consumer if events are pending. Called after an entry or read completes.
     pub(crate) fn ring(&self) {
         let has_some = self.has_some.load(Ordering::Acquire);
         if !has_some && self.wanted() == EventClasses::NONE {
             return;
         }
-        // Some of it may have been taken already, and be on its way to clients.
+        // Some events may be drained already but not yet delivered.
         let due = self.taken.load(Ordering::Acquire) + u64::from(has_some);
         self.due.fetch_max(due, Ordering::AcqRel);
-        // Behind that, so that there will be such a round even if all was taken meanwhile.
+        // Wake last, so that the round happens even if the queue was drained in the meantime.
         if has_some && let Some(bell) = self.bell.get() {
             bell();
         }
@@ -283,18 +286,18 @@ impl Events {
         self.open_from.store(self.count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Holds all further events back, or lets them be taken.
+    /// Pauses or resumes delivery of subsequent events.
     pub(crate) fn hold(&self, is_held: bool) {
         self.pending.lock().held_from = is_held.then(|| self.count.load(Ordering::Relaxed));
     }
 
-    /// Lets the operation's events be taken.
+    /// Releases the operation's events for delivery.
     #[inline]
     pub(crate) fn close(&self) {
         self.open_from.store(0, Ordering::Relaxed);
     }
 
-    /// Forgets the operation's events.
+    /// Discards the operation's events.
     pub(crate) fn take_back(&self) {
         let mut pending = self.pending.lock();
         let whole = pending.happenings.len().saturating_sub(self.open_count());
@@ -342,12 +345,12 @@ impl Events {
         self.push(&mut self.pending.lock(), EventClasses::PUBLISHED, published);
     }
 
-    /// Tells of one event alone.
+    /// Records a single event.
     pub(crate) fn note(&self, named: &Named, db: Db, key: &Key<'_>) {
         self.tell(&mut self.pending.lock(), named, db, key.bytes);
     }
 
-    /// A key was given another name, or another database.
+    /// Records that a key was renamed or moved to another database.
     pub(crate) fn note_moved(&self, store: &Store, from: (Db, &Key<'_>), to: (Db, &Key<'_>)) {
         let mut pending = self.pending.lock();
         let pending = &mut *pending;
@@ -365,14 +368,14 @@ impl Events {
         self.note_changed(pending, to.0, to.1.bytes);
     }
 
-    /// Where the next event will stand.
+    /// Returns the position of the next event.
     pub(crate) fn mark(&self) -> EventMark {
         let pending = self.pending.lock();
         EventMark { taken: pending.taken, at: pending.happenings.len() }
     }
 
-    /// Puts what was told since `second` before what was told between `first` and that, for commands that
-    /// do things in another order than Redis. What somebody has taken meanwhile stays as it was.
+    /// Moves the events since `second` ahead of those between `first` and `second`, to match
+    /// Redis's order. No-op if the queue was drained in the meantime.
     pub(crate) fn put_last_first(&self, first: EventMark, second: EventMark) {
         let mut pending = self.pending.lock();
         if first.taken == pending.taken
@@ -386,7 +389,7 @@ impl Events {
     pub(crate) fn note_all(&self, db: Option<Db>) {
         let mut pending = self.pending.lock();
         let index = LogIndex(self.index.load(Ordering::Relaxed));
-        // FLUSHALL and SWAPDB change several databases, and Redis tells that once.
+        // FLUSHALL and SWAPDB change several databases, but Redis sends one invalidation.
         let all =
             Happening::AllChanged(db.map(|db| if db.is_flat() { db.family() } else { Db(0) }));
         let is_told =
@@ -396,22 +399,21 @@ impl Events {
         }
     }
 
-    /// An operation is about to be executed. Takes note of its place in the log, and of how many keys there
-    /// are, so that it shows when one is made.
+    /// Records the log position and key count before an operation, to detect key creation.
     pub(crate) fn begin_operation(&self, store: &Store, db: Db) {
         self.index.store(store.applied().1.0 + 1, Ordering::Relaxed);
         self.pending.lock().keys.clear();
         self.count_keys(store, db);
     }
 
-    /// Takes note of how many keys a database has that the operation is about to change.
+    /// Records the key count of a database that the operation is about to change.
     pub(crate) fn count_keys(&self, store: &Store, db: Db) {
         if self.wanted().contains(EventClasses::NEW) {
             self.pending.lock().keys.insert(db, store.len(db));
         }
     }
 
-    /// A key of `db` was changed, made or removed.
+    /// Records that a key was changed, created or removed.
     pub(crate) fn note_change(
         &self,
         store: &Store,
@@ -432,7 +434,7 @@ impl Events {
                 self.tell(pending, &Named::NEW, db, key.bytes);
             }
         }
-        // What was taken the last of is gone by now, or there would be no more of it.
+        // Removing the last element has already deleted the key.
         let is_gone =
             is_removed || named.shrinks && store.get(db, key).is_ok_and(|record| record.is_none());
         if !is_removed || named.shrinks || named == Named::EVICTED {
@@ -444,7 +446,7 @@ impl Events {
         self.note_changed(pending, db, key.bytes);
     }
 
-    /// A key's time had passed, and it was removed.
+    /// Records the deletion of an expired key.
     pub(crate) fn note_expired(&self, store: &Store, db: Db, key: &[u8]) {
         if cairn_protocol::database::is_hidden(db.0) {
             return;

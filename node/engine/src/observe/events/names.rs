@@ -1,16 +1,16 @@
-//! What Redis calls the changes that commands make.
+//! Redis's keyspace event names.
 
 use cairn_protocol::command::CommandId;
 
 use super::EventClasses;
 
-/// How a command's changes are called.
+/// The keyspace event that a change emits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Named {
     pub(super) class: EventClasses,
     pub(super) name: &'static str,
-    /// It takes something away from a key; `del` follows when nothing is left. Else a key that goes is
-    /// deleted and nothing more.
+    /// The change removes elements, and `del` follows if none remain. Otherwise a deleted key emits
+    /// only `del`.
     pub(super) shrinks: bool,
 }
 
@@ -57,8 +57,8 @@ impl Named {
     pub(crate) const ZPOPMIN: Named = Named::removal(EventClasses::ZSET, "zpopmin");
     pub(crate) const ZPOPMAX: Named = Named::removal(EventClasses::ZSET, "zpopmax");
 
-    /// What the changes of most commands are called whatever their arguments; the handlers of the others
-    /// say it where they change a key ([`WriteContext::name_changes`]).
+    /// Returns a command's default event. Handlers whose event depends on their arguments override
+    /// it with [`WriteContext::name_changes`].
     ///
     /// [`WriteContext::name_changes`]: crate::keyspace::WriteContext::name_changes
     pub(super) fn of(command: CommandId) -> Named {
@@ -150,7 +150,7 @@ impl Named {
             Id::VSetAttr => Named::change(Class::MODULE, "vsetattr"),
             Id::FtSugAdd => Named::change(Class::MODULE, "ft.sugadd"),
             Id::FtSugDel => Named::change(Class::MODULE, "ft.sugdel"),
-            // Of those that delete, the handlers tell.
+            // Handlers that delete entries emit their own events.
             Id::XReadGroup
             | Id::XAck
             | Id::XClaim

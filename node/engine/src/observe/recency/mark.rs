@@ -1,22 +1,22 @@
-//! The record of one key's use, and its meaning under each policy.
+//! One key's access stamp and its meaning under each policy.
 
 /// Milliseconds are kept modulo 2^34 (198 days); Redis keeps seconds for 194.
 const TIME_BITS: u32 = 34;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
-/// Bits of a mark.
+/// Width of a stamp.
 pub(super) const MARK_BITS: u32 = TIME_BITS + u8::BITS;
-/// A use that seems to lie farther back is one in the future, by the clock of another node.
+/// A larger idle time is really a future timestamp from another node's clock.
 pub(super) const IDLE_MS_MAX: u64 = TIME_MASK - (TIME_MASK >> 4);
-/// Uses that LFU credits a new key with, so that it is not the first to be evicted.
+/// A new key's LFU counter, so that it is not evicted first.
 pub(super) const USES_INITIAL: u8 = 5;
 /// How hard the logarithmic counter is to raise (Redis's `lfu-log-factor`).
 const USES_LOG_FACTOR: u32 = 10;
 /// The counter falls by one in this time (Redis's `lfu-decay-time`).
 const DECAY_MS: u64 = 60_000;
-/// Uses that LRFU counts. A key that was popular once stays 22 times as long as a new one, at most.
+/// Cap on LRFU's counter. A once-popular key stays at most 22 times as long as a new one.
 const BLENDED_USES_MAX: u8 = 15;
 
-/// How fast a key ages under LRFU, by its uses. Each further use lets it stay as long as one and a half new keys.
+/// LRFU ageing rate by access count. Each extra access adds 1.5 times a new key's lifetime.
 const AGEING: [u64; BLENDED_USES_MAX as usize + 1] = {
     let (mut ageing, mut uses) = ([0; _], 1);
     while uses < ageing.len() {
@@ -26,20 +26,20 @@ const AGEING: [u64; BLENDED_USES_MAX as usize + 1] = {
     ageing
 };
 
-/// The measure of the operator's eviction policy, and so the figure that `OBJECT` reports.
+/// The metric that the eviction policy tracks and `OBJECT` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecencyPolicy {
-    /// The time of the last use: every policy but these others.
+    /// The last access time, for all policies not listed below.
     LastUse = 0,
     /// LFU: a decaying logarithmic counter of uses.
     Frequency = 1,
-    /// LRFU: the time of the last use, weighed by the number of uses.
+    /// LRFU: the last access time, weighted by the access count.
     Blend = 2,
     /// LRM: the time of the last write. Reads do not count.
     LastWrite = 3,
 }
 
-/// The time of a key's last use, above a counter of its uses that is never 0.
+/// A key's last access time (high bits) and its nonzero access counter (low byte).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark(pub(super) u64);
 
@@ -49,26 +49,26 @@ impl Mark {
         Mark((used_ms & TIME_MASK) << u8::BITS | u64::from(uses.max(1)))
     }
 
-    /// That of a first use.
+    /// Returns the stamp of a first access.
     #[inline]
     pub(super) fn first(policy: RecencyPolicy, now_ms: u64) -> Mark {
         Mark::new(now_ms, if policy == RecencyPolicy::Blend { 1 } else { USES_INITIAL })
     }
 
-    /// The same after another use. `hash` is the key's.
+    /// Returns the stamp after another access to the key with `hash`.
     #[inline]
     pub(super) fn used(self, policy: RecencyPolicy, hash: u64, now_ms: u64) -> Mark {
         let uses = match policy {
             RecencyPolicy::LastUse | RecencyPolicy::LastWrite => self.frequency(now_ms),
             RecencyPolicy::Frequency => raised(self.frequency(now_ms), hash ^ now_ms ^ self.0),
-            // A command that reads its key and writes it has used it once.
+            // A read-modify-write counts as one access.
             RecencyPolicy::Blend if self.idle_ms(now_ms) == 0 => self.uses(),
             RecencyPolicy::Blend => self.uses().saturating_add(1).min(BLENDED_USES_MAX),
         };
         Mark::new(now_ms, uses)
     }
 
-    /// The later use and the greater count of two marks of one key.
+    /// Merges two stamps of a key, keeping the later time and the greater count.
     pub(super) fn joined(self, other: Mark, now_ms: u64) -> Mark {
         let idle_ms = self.idle_ms(now_ms).min(other.idle_ms(now_ms));
         Mark::new(now_ms.wrapping_sub(idle_ms), self.uses().max(other.uses()))
@@ -91,7 +91,7 @@ impl Mark {
         self.uses().saturating_sub(u8::try_from(self.idle_ms(now_ms) / DECAY_MS).unwrap_or(u8::MAX))
     }
 
-    /// The higher this is, the sooner the key goes.
+    /// Returns the eviction score; higher is evicted first.
     #[inline]
     pub(super) fn coldness(self, policy: RecencyPolicy, now_ms: u64) -> u64 {
         let idle_ms = self.idle_ms(now_ms);

@@ -1,8 +1,10 @@
-//! The record of use: when each key was last used, and how often. Eviction chooses by it, and `OBJECT` reports it.
+//! Access metadata: when and how often each key was used. Eviction relies on it, and `OBJECT`
+//! reports it.
 //!
-//! A read must not change the pool, so the record is no part of the replicated state. Its node makes it grow with the
-//! keys, keeps it over a restart, and has followers learn it. The coldest key of a full bucket is forgotten.
-//! It looks as old as the next one there, and once the record has grown, as old as the record.
+//! Reads must not change the pool, so this is not replicated state. The node resizes it with the
+//! key count, preserves it across restarts and syncs it to followers. A full bucket drops its
+//! coldest key, which then appears as old as the bucket's next coldest, or as old as the table
+//! after a resize.
 
 mod mark;
 mod table;
@@ -24,65 +26,68 @@ use crate::base::seed::mix;
 
 pub use self::mark::RecencyPolicy;
 
-/// Databases without a deadline whose reads wait to be noted in the log, at most.
+/// Maximum number of databases without a TTL whose reads await logging.
 const READ_DATABASES_MAX: usize = 1024;
-/// Uses of keys that wait to be reported to the leader, at most: 2 MiB.
+/// Maximum accesses buffered for the leader: 2 MiB.
 const UNREPORTED_MAX: usize = 1 << 18;
-/// Consumers of streams whose last polls are kept, at most: about 2 MiB.
+/// Maximum stream consumers whose last poll is tracked: about 2 MiB.
 const POLLS_MAX: usize = 1 << 16;
 /// The buckets of a shard with few keys, or without eviction: a megabyte.
 const BUCKETS_LEAST: usize = 1 << 14;
 const CELLS_A_BUCKET: u64 = 8;
-/// The record takes this part of the memory limit at most, beside the limit.
+/// The table uses at most the memory limit divided by this, on top of the limit.
 const LIMIT_PART: u64 = 16;
-/// Buckets that are told at once: a tenth of a millisecond to some, and 640 KiB at most.
+/// Buckets exported per chunk: 0.1 ms to a few ms, and at most 640 KiB.
 const TOLD_BUCKETS: usize = 1 << 13;
 
-/// A key's hash for the record, so that equal names in two databases have cells of their own.
+/// Mixes the database into a key's hash, so that equal names in different databases get separate
+/// cells.
 #[inline]
 pub(crate) fn in_db(db: Db, hash: u64) -> u64 {
     hash ^ db.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
-/// The hash of a consumer for the record, made of the names of its stream, its group and itself.
+/// Hashes a consumer's stream, group and name.
 pub(crate) fn consumer_id(view: &View<'_>, db: Db, names: [&[u8]; 3]) -> u64 {
     names.into_iter().fold(db.0, |id, name| mix(mix(id) ^ view.key(name).hash))
 }
 
-/// The record of one replica. Readers share it; a use is some relaxed loads from one cache line, and one store.
+/// One replica's access metadata, shared by readers. An access costs a few relaxed loads from one
+/// cache line and one store.
 #[derive(Debug)]
 pub struct Recency {
     table: Table,
     lasting: Arc<Lasting>,
 }
 
-/// The state that stays when another table takes the place of one.
+/// State that survives replacing the table.
 #[derive(Debug, Default)]
 struct Lasting {
     policy: AtomicU8,
-    /// Some database has had to give up keys under its own limit.
+    /// Some database has had to evict under its own limit.
     serves_databases: AtomicBool,
     hand: Mutex<Hand>,
-    /// The cursor at which the search for the largest databases goes on, and those that it has found.
+    /// Cursor and results of the incremental search for the largest databases.
     largest: Mutex<(u64, Vec<Db>)>,
-    /// Databases that were read, long after the last use that the log knows of.
+    /// Databases read long after their last logged access.
     read_databases: Mutex<BTreeSet<Db>>,
-    /// Uses by reads that this follower has answered.
+    /// Accesses from follower reads, not yet reported to the leader.
     unreported: Mutex<Vec<[u8; 8]>>,
     /// The time of each consumer's last poll that was not logged.
     polls_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
-/// The state of the sweep for victims.
+/// The state of the eviction sweep.
 #[derive(Debug, Default)]
 pub(crate) struct Hand {
-    /// The database and the cursor at which it goes on.
+    /// The database and cursor at which to resume.
     pub at: (u64, u64),
-    /// It takes the keys that had this score or a higher one ...
+    /// Minimum score of a victim, as of `sampled_ms`.
     pub least: (u64, u64),
-    /// ... at this time. So a pause of the writers makes no hot key look cold.
+    /// The time at which scores are evaluated, so that a pause in writes does not make hot keys
+    /// look cold.
     pub sampled_ms: u64,
-    /// Keys that it may look at before a new sample is due.
+    /// Keys to scan before resampling.
     pub keys_left: u64,
 }
 
@@ -95,7 +100,7 @@ impl Default for Recency {
 }
 
 impl Recency {
-    /// Notes that a database was read. That of one with a deadline is never dropped.
+    /// Records a database read. Never dropped if the database has a TTL.
     pub(crate) fn note_database(&self, db: Db, has_deadline: bool) {
         let mut read = self.lasting.read_databases.lock();
         if has_deadline || read.len() < READ_DATABASES_MAX {
@@ -107,23 +112,23 @@ impl Recency {
     pub(crate) fn note_poll(&self, consumer: u64, now_ms: u64) {
         let mut polls_ms = self.lasting.polls_ms.lock();
         if polls_ms.len() >= POLLS_MAX {
-            // Those that still poll come back at once.
+            // Active consumers are re-added on their next poll.
             polls_ms.clear();
         }
         polls_ms.insert(consumer, now_ms);
     }
 
-    /// The time of the last such poll; 0 if none is known.
+    /// Returns the time of a consumer's last recorded poll, or 0.
     pub(crate) fn polled_ms(&self, consumer: u64) -> u64 {
         self.lasting.polls_ms.lock().get(&consumer).copied().unwrap_or(0)
     }
 
-    /// Takes the databases that were noted.
+    /// Drains the recorded database reads.
     pub fn take_databases(&self) -> BTreeSet<Db> {
         std::mem::take(&mut self.lasting.read_databases.lock())
     }
 
-    /// Notes that some database gives up keys, whatever the node's policy is.
+    /// Records that some database evicts, regardless of the node's policy.
     pub fn serve_databases(&self) {
         self.lasting.serves_databases.store(true, Relaxed);
     }
@@ -132,7 +137,8 @@ impl Recency {
         self.lasting.serves_databases.load(Relaxed)
     }
 
-    /// The length that its cells should have. Each key has from one cell to one and a half, until many have gone.
+    /// Returns the target length of the cells: 1 to 1.5 per key, shrinking only after many keys are
+    /// gone.
     pub(crate) fn len_for(&self, keys: u64, limit_bytes: u64) -> usize {
         let most = limit_bytes / LIMIT_PART / size_of::<Bucket>() as u64;
         let (has, needs) = (self.table.buckets() as u64, keys / CELLS_A_BUCKET);
@@ -150,13 +156,13 @@ impl Recency {
         &self.lasting.largest
     }
 
-    /// Chooses what is counted from now on.
+    /// Sets the metric to track.
     pub fn set_policy(&self, policy: RecencyPolicy) {
         self.lasting.policy.store(policy as u8, Relaxed);
         self.hand().lock().keys_left = 0;
     }
 
-    /// What is being counted.
+    /// Returns the tracked metric.
     #[inline]
     pub fn policy(&self) -> RecencyPolicy {
         match self.lasting.policy.load(Relaxed) {
@@ -173,17 +179,18 @@ impl Recency {
         prefetch(self.table.bucket(place_of(hash)));
     }
 
-    /// Notes a use of the key with `hash` at `now_ms`.
+    /// Records an access to the key with `hash` at `now_ms`.
     pub fn touch(&self, hash: u64, now_ms: u64) {
         let policy = self.policy();
         self.table.update((place_of(hash), policy, now_ms), |found| match found {
-            // The line of a hot key stays clean and shared for a millisecond.
+            // Skip redundant stores, so that a hot key's cache line stays clean and shared for a
+            // millisecond.
             Found::Own(own) => Some(own.used(policy, hash, now_ms)).filter(|new| *new != own),
             _ => Some(Mark::first(policy, now_ms)),
         });
     }
 
-    /// Notes a read of that key, if reads count.
+    /// Records a read, unless the policy tracks only writes.
     #[inline]
     pub(crate) fn touch_by_read(&self, hash: u64, now_ms: u64) {
         if self.policy() != RecencyPolicy::LastWrite {
@@ -191,7 +198,7 @@ impl Recency {
         }
     }
 
-    /// Keeps a use for the next report to the leader.
+    /// Buffers an access for the next report to the leader.
     pub(crate) fn keep_for_leader(&self, hash: u64, now_ms: u64) {
         let (mut unreported, used) = (self.lasting.unreported.lock(), encode_use(hash, now_ms));
         if unreported.len() < UNREPORTED_MAX && unreported.last() != Some(&used) {
@@ -199,19 +206,20 @@ impl Recency {
         }
     }
 
-    /// Takes the uses that were kept for the leader.
+    /// Drains the accesses buffered for the leader.
     pub fn take_unreported(&self) -> Vec<[u8; 8]> {
         std::mem::take(&mut self.lasting.unreported.lock())
     }
 
-    /// Counts the uses that a follower has [reported](Self::take_unreported), by this node's policy.
+    /// Applies the accesses that a follower [reported](Self::take_unreported), under this node's
+    /// policy.
     pub fn count_reported(&self, uses: &[u8], now_ms: u64) {
         if self.policy() != RecencyPolicy::LastWrite {
             self.table.count_uses(uses.as_chunks().0, self.policy(), now_ms);
         }
     }
 
-    /// The key's mark, or the warmest that it can have.
+    /// Returns the key's access stamp, or the warmest it could have if untracked.
     #[inline]
     fn mark(&self, hash: u64, now_ms: u64) -> Mark {
         let policy = self.policy();
@@ -224,17 +232,17 @@ impl Recency {
         }
     }
 
-    /// Milliseconds since the key with `hash` was used, at the least.
+    /// Returns a lower bound on a key's idle time.
     pub fn idle_ms(&self, hash: u64, now_ms: u64) -> u64 {
         self.mark(hash, now_ms).idle_ms(now_ms)
     }
 
-    /// The same in seconds.
+    /// Returns a lower bound on a key's idle time, in seconds.
     pub fn idle_seconds(&self, hash: u64, now_ms: u64) -> u64 {
         self.idle_ms(hash, now_ms) / 1000
     }
 
-    /// The logarithmic counter of uses, decayed by one a minute.
+    /// Returns the logarithmic access counter, which decays by one per minute.
     pub fn frequency(&self, hash: u64, now_ms: u64) -> u8 {
         match self.table.find(place_of(hash), self.policy(), now_ms) {
             Found::Own(mark) => mark.frequency(now_ms),
@@ -243,13 +251,13 @@ impl Recency {
         }
     }
 
-    /// The higher this is, the sooner the key with `hash` goes under `policy`.
+    /// Returns a key's eviction score under `policy`; higher is evicted first.
     #[inline]
     pub(crate) fn coldness(&self, hash: u64, policy: RecencyPolicy, now_ms: u64) -> u64 {
         self.mark(hash, now_ms).coldness(policy, now_ms)
     }
 
-    /// Has a key that was just made count as one that was used so many seconds ago, or so often.
+    /// Sets the idle time or access frequency of a newly created key.
     pub(crate) fn backdate(
         &self,
         hash: u64,
@@ -269,36 +277,36 @@ impl Recency {
         self.table.update((place_of(hash), policy, now_ms), |_| Some(mark));
     }
 
-    /// Forgets all uses.
+    /// Clears all access metadata.
     pub fn forget(&self) {
         self.table.clear();
     }
 
-    /// The cells that it lies in.
+    /// Returns the backing cells.
     pub fn cells(&self) -> &Cells {
         &self.table.0
     }
 
-    /// When it last changed.
+    /// Returns the time of the last update.
     pub fn changed_ms(&self) -> u64 {
         self.table.last_ms()
     }
 
-    /// A record in `cells` that is to take the place of this one, and has its marks. The cells are zeros, or those of an
-    /// earlier record; None for any others.
+    /// Builds a replacement in `cells` with this table's stamps. Returns None unless the cells are
+    /// zeroed or hold an earlier table.
     pub fn successor(&self, cells: Cells, now_ms: u64) -> Option<Recency> {
         let successor = Recency { table: Table::of(cells)?, lasting: Arc::clone(&self.lasting) };
         successor.learn_from(self, 0, now_ms);
         Some(successor)
     }
 
-    /// Takes the uses that another record has from `since_ms` on.
+    /// Merges another table's accesses since `since_ms`.
     pub fn learn_from(&self, other: &Recency, since_ms: u64, now_ms: u64) {
         self.table.learn_from(&other.table, since_ms, self.policy(), now_ms);
     }
 
-    /// Appends a piece of the uses from `since_ms` on, for another node. The first piece begins at 0. Returns where the
-    /// next one begins; 0 after the last.
+    /// Appends a chunk of the accesses since `since_ms`, for another node. Start with cursor 0.
+    /// Returns the next cursor, or 0 when done.
     pub fn tell(&self, since_ms: u64, from: u64, now_ms: u64, out: &mut Vec<u8>) -> u64 {
         match self.changed_ms() < since_ms {
             true => 0,
@@ -306,7 +314,7 @@ impl Recency {
         }
     }
 
-    /// Takes a piece that another node has [told](Self::tell).
+    /// Merges a chunk that another node [exported](Self::tell).
     pub fn hear(&self, told: &[u8], now_ms: u64) {
         self.table.hear(told, self.policy(), now_ms);
     }

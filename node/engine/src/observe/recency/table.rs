@@ -1,10 +1,12 @@
-//! The marks of keys, by their hashes.
+//! A set-associative table of access stamps, indexed by key hash.
 //!
-//! A key has a cell of its own in one bucket. A full bucket forgets its coldest key, so a key without a cell is colder
-//! than all in its bucket. The cell of an evicted key stays until then, and a key that comes back finds its count.
+//! Each key has one cell in its bucket. A full bucket replaces its coldest key, so an untracked key
+//! is colder than all in its bucket. An evicted key's cell remains until then, so a key that
+//! returns keeps its count.
 //!
-//! Bucket and cell together tell 34 bits of the hash, the key's *place*. So marks can go into a table of another size,
-//! here or on another node, without their keys. Two threads may write one cell at once; one use is lost then.
+//! Bucket and cell together encode 34 bits of the hash, the key's *fingerprint*. Stamps can thus
+//! move to a table of another size, on any node, without their keys. Concurrent writes to one cell
+//! may lose an access.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,32 +16,34 @@ use cairn_store::{Bucket, Cells};
 
 use super::mark::{MARK_BITS, Mark, RecencyPolicy};
 
-/// The low bits of a place, which stand in its cell above the mark.
+/// Low fingerprint bits, stored in the cell above the stamp.
 const TAG_BITS: u32 = u64::BITS - MARK_BITS;
 const TAG_MASK: u64 = (1 << TAG_BITS) - 1;
 const PLACE_BITS: u32 = 34;
-/// With fewer buckets a cell would not tell its place, and with more the arithmetic would overflow.
+/// With fewer buckets the fingerprint could not be recovered, and with more the arithmetic would
+/// overflow.
 pub(super) const BUCKETS: Range<usize> =
     1 << (PLACE_BITS - TAG_BITS)..1 << (u64::BITS - PLACE_BITS - 1);
-/// A mark travels below its place, in so many bytes, little-endian.
+/// Wire size of a fingerprint (high bits) and its stamp, little-endian.
 const TRAVEL_BYTES: usize = 10;
-/// A single use travels as its place above these bits of its time in milliseconds, in 8 bytes, little-endian.
+/// A reported access is 8 bytes, little-endian: the fingerprint above these bits of its time in
+/// milliseconds.
 const USE_MS_MASK: u64 = u64::MAX >> PLACE_BITS;
-/// Uses whose buckets are fetched together.
+/// Accesses whose buckets are prefetched together.
 const USES_AHEAD: usize = 16;
 
-/// The first bucket holds no marks. Its words are the format, ...
+/// The first bucket is a header, starting with this format tag.
 const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNRC1");
-/// ... the time of the first mark, and that of the last.
+/// Header word indexes of the first and the last update time.
 const FIRST_MS: usize = 1;
 const LAST_MS: usize = 2;
 
-/// A table's knowledge of a key.
+/// The result of looking up a key.
 pub(super) enum Found {
     Own(Mark),
-    /// It is colder than this one.
+    /// Untracked, and colder than this stamp.
     Below(Mark),
-    /// It was not used since the table began.
+    /// Not accessed since the table was created.
     Nothing,
 }
 
@@ -61,7 +65,7 @@ fn mark_of(cell: u64) -> Mark {
 }
 
 impl Table {
-    /// The table in these cells, which are all zeros or were a table before; None for any others.
+    /// Opens a table in cells that are zeroed or already hold one; otherwise returns None.
     pub(super) fn of(cells: Cells) -> Option<Table> {
         let buckets = cells.len().checked_sub(1)?;
         let is_table =
@@ -82,7 +86,7 @@ impl Table {
         ((place * self.buckets() as u64) >> PLACE_BITS) as usize
     }
 
-    /// The first place of a bucket.
+    /// Returns a bucket's lowest fingerprint.
     fn start_of(&self, number: usize) -> u64 {
         ((number as u64) << PLACE_BITS).div_ceil(self.buckets() as u64)
     }
@@ -92,18 +96,18 @@ impl Table {
         &self.0[1 + self.number_of(place)]
     }
 
-    /// The cell of a place with its content, or else the one that it would take.
+    /// Returns a fingerprint's cell, or the cell it would replace, with the lookup result.
     #[inline(always)]
     fn cell(&self, place: u64, policy: RecencyPolicy, now_ms: u64) -> (&AtomicU64, Found) {
         let cells = &self.bucket(place).0;
         let words = cells.each_ref().map(|cell| cell.load(Relaxed));
-        // Cells are taken in their order, and never given back.
+        // Cells are filled in order and never freed.
         let is_first = |word: &u64| word >> MARK_BITS == place & TAG_MASK || *word == 0;
         match words.iter().position(is_first) {
             Some(at) if words[at] == 0 => (&cells[at], Found::Nothing),
             Some(at) => (&cells[at], Found::Own(mark_of(words[at]))),
             None => {
-                // The number of a cell stands below its coldness, so the search needs no branch.
+                // Pack the cell index into the low bits for a branchless search.
                 let rank = |at: usize| mark_of(words[at]).coldness(policy, now_ms) << 3 | at as u64;
                 let at = (0..words.len()).map(rank).fold(0, u64::max) as usize & 7;
                 (&cells[at], Found::Below(mark_of(words[at])))
@@ -116,7 +120,7 @@ impl Table {
         self.cell(place, policy, now_ms).1
     }
 
-    /// Gives a place the mark that `change` makes of what is found, if it makes one.
+    /// Stores the stamp that `change` returns for the lookup result, if any.
     #[inline]
     pub(super) fn update(
         &self,
@@ -132,7 +136,7 @@ impl Table {
         }
     }
 
-    /// When it began; now, if it has not yet.
+    /// Returns the table's start time, initializing it to `now_ms` if needed.
     pub(super) fn first_ms(&self, now_ms: u64) -> u64 {
         let first = &self.0[0].0[FIRST_MS];
         if !(1..=now_ms).contains(&first.load(Relaxed)) {
@@ -141,19 +145,19 @@ impl Table {
         first.load(Relaxed)
     }
 
-    /// When it last changed.
+    /// Returns the time of the last update.
     #[inline]
     pub(super) fn last_ms(&self) -> u64 {
         self.0[0].0[LAST_MS].load(Relaxed)
     }
 
-    /// Forgets all marks.
+    /// Clears all stamps.
     pub(super) fn clear(&self) {
         let cells = self.0.iter().flat_map(|bucket| &bucket.0);
         cells.skip(1).for_each(|cell| cell.store(0, Relaxed));
     }
 
-    /// The marks of some buckets, with their places.
+    /// Iterates over the fingerprints and stamps in a range of buckets.
     fn marks(&self, numbers: Range<usize>) -> impl Iterator<Item = (u64, Mark)> {
         numbers.flat_map(move |number| {
             let start = self.start_of(number);
@@ -164,7 +168,7 @@ impl Table {
         })
     }
 
-    /// Takes a mark from elsewhere, unless its bucket is full of warmer ones.
+    /// Merges a stamp, unless its bucket is full of warmer ones.
     fn learn(&self, (place, mark): (u64, Mark), policy: RecencyPolicy, now_ms: u64) {
         let is_warmer =
             |other: Mark| mark.coldness(policy, now_ms) < other.coldness(policy, now_ms);
@@ -175,7 +179,7 @@ impl Table {
         });
     }
 
-    /// Takes the marks of another table that are from `since_ms` on.
+    /// Merges another table's stamps since `since_ms`.
     pub(super) fn learn_from(
         &self,
         other: &Table,
@@ -183,7 +187,7 @@ impl Table {
         policy: RecencyPolicy,
         now_ms: u64,
     ) {
-        // The other is still in use, and its newest marks must not count as older ones.
+        // The other table is still in use, and its newest stamps must not be backdated.
         let now_ms = now_ms.max(other.last_ms());
         self.first_ms(other.first_ms(now_ms));
         let marks = other.marks(0..other.buckets());
@@ -191,8 +195,8 @@ impl Table {
         new.for_each(|mark| self.learn(mark, policy, now_ms));
     }
 
-    /// Appends the marks from `since_ms` on that so many buckets have, from the place `from` on. Returns the place to
-    /// go on from; 0 at the end.
+    /// Appends the stamps since `since_ms` in `buckets` buckets, starting at fingerprint `from`.
+    /// Returns the next cursor, or 0 when done.
     pub(super) fn tell(
         &self,
         (from, buckets): (u64, usize),
@@ -211,7 +215,7 @@ impl Table {
         if end == self.buckets() { 0 } else { self.start_of(end) }
     }
 
-    /// Counts uses that have happened at another node a moment ago.
+    /// Applies recent accesses reported by another node.
     pub(super) fn count_uses(&self, uses: &[[u8; 8]], policy: RecencyPolicy, now_ms: u64) {
         for some in uses.chunks(USES_AHEAD) {
             let some = some.iter().copied().map(u64::from_le_bytes);
@@ -231,7 +235,7 @@ impl Table {
         }
     }
 
-    /// Takes the marks that another table has [told](Self::tell).
+    /// Merges stamps that another table [exported](Self::tell).
     pub(super) fn hear(&self, told: &[u8], policy: RecencyPolicy, now_ms: u64) {
         for bytes in told.as_chunks::<TRAVEL_BYTES>().0 {
             let mut both = [0; 16];

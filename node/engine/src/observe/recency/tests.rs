@@ -4,14 +4,14 @@ use crate::commands::test::Bench;
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// One that has seen key `n` at `START_MS + n`, for each `n` below `keys`.
+/// Builds a table in which each key `n` below `keys` was accessed at `START_MS + n`.
 fn with_keys(buckets: usize, keys: u64) -> Recency {
     let recency = Recency::default().successor(Cells::new(1 + buckets), START_MS).unwrap();
     (0..keys).for_each(|n| recency.touch(mix(n), START_MS + n));
     recency
 }
 
-/// How many of those keys it knows to the millisecond.
+/// Counts the keys whose access time is exact.
 fn known(recency: &Recency, keys: u64) -> u64 {
     let idle_ms = |n: u64| recency.idle_ms(mix(n), START_MS + keys);
     (0..keys).filter(|n| idle_ms(*n) == keys - n).count() as u64
@@ -106,7 +106,7 @@ fn another_node_learns_the_uses_since_it_last_asked() {
     follower.hear(&told, now_ms);
     assert!(known(&follower, 20_000) > 19_990);
     assert_eq!((leader.tell(now_ms, 0, now_ms, &mut told), told.len()), (0, 50_000), "no news");
-    // No bytes and no place do harm.
+    // Invalid bytes and cursors are harmless.
     follower.hear(&[0xff; 25], now_ms);
     assert_eq!(leader.tell(0, u64::MAX, now_ms, &mut told), 0);
 }

@@ -1,4 +1,4 @@
-//! The calendar, in UTC: what `timefmt` prints and `parsetime` reads.
+//! UTC date formatting and parsing for `timefmt` and `parsetime`.
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -20,7 +20,7 @@ const WEEKDAYS: [&str; 7] =
 
 const DAY: i64 = 86_400;
 
-/// A second of the calendar.
+/// A UTC date and time with one-second resolution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     /// Seconds since 1970.
@@ -33,7 +33,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// The second in which this time lies. `None` if it lies some 30,000 years away, or nowhere.
+    /// Converts a Unix timestamp. `None` if it is NaN or more than about 30,000 years away.
     pub(crate) fn at(seconds: f64) -> Option<Self> {
         if seconds.is_nan() || seconds.abs() > 1e12 {
             return None;
@@ -43,7 +43,7 @@ impl Moment {
         Some(Self { seconds, year, month, day })
     }
 
-    /// The beginning of the span of so many seconds in which it lies.
+    /// Rounds down to a multiple of `span` seconds.
     pub(super) fn round(self, span: i64) -> i64 {
         self.seconds - self.seconds.rem_euclid(span)
     }
@@ -81,7 +81,7 @@ impl Moment {
     }
 }
 
-/// Days from 1970 to a date of the Gregorian calendar. Days beyond the month's go on counting.
+/// Returns the days from 1970 to a Gregorian date. Excess days roll into later months.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     // Years that begin in March have the leap day at their end.
     let (year, month) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
@@ -90,7 +90,7 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 
-/// The date that lies so many days after 1970 began.
+/// Converts days since 1970 to a date.
 fn date(day: i64) -> (i64, i64, i64) {
     // 400 years have 146,097 days, so that this is the year or one of the two before.
     let mut year = 1969 + (400 * day).div_euclid(146_097);
@@ -101,7 +101,7 @@ fn date(day: i64) -> (i64, i64, i64) {
     (year, month, day - days(year, month, 1) + 1)
 }
 
-/// The moment as `strftime` prints it; `None` for a sign that there is not.
+/// Formats like `strftime`; `None` for an unknown specifier.
 pub(crate) fn format(moment: Moment, pattern: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bytes = pattern.iter();
@@ -179,19 +179,18 @@ struct Reading {
     afternoon: bool,
     minute: i64,
     second: i64,
-    /// Seconds that the clock was ahead of UTC.
+    /// UTC offset in seconds.
     ahead: i64,
 }
 
-/// The seconds since 1970 that a text stands for, read as `strptime` does. Text behind what the
-/// pattern asks for does not matter. `None` if the text does not fit.
+/// Parses a Unix timestamp like `strptime`, ignoring trailing text. `None` on a mismatch.
 pub(super) fn parse(text: &[u8], pattern: &[u8]) -> Option<i64> {
     let mut reading = Reading::default();
     read(&mut &text[..], pattern, &mut reading)?;
     if let Some(seconds) = reading.seconds {
         return Some(seconds);
     }
-    // Without any date C takes the day before 1900, and RediSearch with it.
+    // With no date, C and RediSearch default to the day before 1900-01-01.
     let dated = reading.year.is_some() || reading.month.is_some();
     let day = reading.day.unwrap_or(i64::from(dated));
     let (year, month) = (reading.year.unwrap_or(1900), reading.month.unwrap_or(1));
@@ -238,7 +237,7 @@ fn read_field(text: &mut &[u8], sign: u8, reading: &mut Reading) -> Option<()> {
         b's' => reading.seconds = Some(number(12, 0..=i64::MAX)?),
         b'p' | b'P' => reading.afternoon = read_name(text, &["am", "pm"])? == 1,
         b'b' | b'B' | b'h' => reading.month = Some(read_name(text, &MONTHS)? + 1),
-        // The date says it already.
+        // The weekday is implied by the date.
         b'a' | b'A' => drop(read_name(text, &WEEKDAYS)?),
         b'z' => reading.ahead = read_zone(text)?,
         b'Z' => {
@@ -258,7 +257,7 @@ fn read_field(text: &mut &[u8], sign: u8, reading: &mut Reading) -> Option<()> {
     Some(())
 }
 
-/// A whole number of at most so many digits, with blanks before it.
+/// Parses an integer of up to `digits` digits, skipping leading whitespace.
 fn read_number(text: &mut &[u8], digits: usize) -> Option<i64> {
     *text = text.trim_ascii_start();
     let len = text.iter().take(digits).take_while(|byte| byte.is_ascii_digit()).count();
@@ -267,7 +266,7 @@ fn read_number(text: &mut &[u8], digits: usize) -> Option<i64> {
     std::str::from_utf8(number).ok()?.parse().ok()
 }
 
-/// Which of the names stands here, whole or as its first three letters.
+/// Parses one of `names` or its three-letter abbreviation, and returns its index.
 fn read_name(text: &mut &[u8], names: &[&str]) -> Option<i64> {
     let begins = |name: &str| {
         let len = name.len();

@@ -16,7 +16,7 @@ pub(crate) trait Row {
 }
 
 impl Expression {
-    /// The value of the expression for a row. The budget holds the bytes of a value that was made.
+    /// Evaluates the expression for a row. An owned result stays charged to the budget.
     pub(crate) fn evaluate<'a>(
         &'a self,
         row: &'a dyn Row,
@@ -52,7 +52,7 @@ impl Expression {
         Ok(holds)
     }
 
-    /// The value for an operator or a function, which may read all of it.
+    /// Evaluates an operand and charges for reading all of it.
     fn read<'a>(&'a self, row: &'a dyn Row, budget: &mut Budget) -> Outcome<Cow<'a, Value>> {
         let value = self.evaluate(row, budget)?;
         budget.read(value.bytes())?;
@@ -122,7 +122,7 @@ fn arithmetic(operator: Operator, left: f64, right: f64) -> f64 {
         Operator::Add => left + right,
         Operator::Subtract => left - right,
         Operator::Multiply => left * right,
-        // The sign of a computed NaN differs between processors, and would decide an order.
+        // The sign of a computed NaN differs between CPUs and would affect sorting.
         Operator::Divide if left == 0.0 && right == 0.0 => f64::NAN,
         Operator::Modulo if right == 0.0 => f64::NAN,
         Operator::Divide => left / right,
@@ -132,9 +132,9 @@ fn arithmetic(operator: Operator, left: f64, right: f64) -> f64 {
     }
 }
 
-/// How two values stand to each other.
+/// The result of comparing two values.
 enum Comparison {
-    /// In this order; `None` where one is no number (NaN).
+    /// Their order; `None` if either is NaN.
     Order(Option<Ordering>),
     /// They cannot be compared.
     Foreign,
@@ -151,14 +151,14 @@ fn compare(left: &Value, right: &Value) -> Comparison {
     }
 }
 
-/// Whether two values are equal; `None` if one of them is nothing.
+/// Whether two values are equal; `None` if either is null.
 fn equal(left: &Value, right: &Value) -> Option<bool> {
     if matches!((left, right), (Value::Null, _) | (_, Value::Null)) {
         return None;
     }
     Some(match compare(left, right) {
         Comparison::Order(order) => order == Some(Ordering::Equal),
-        // A number is never equal to a text that is none.
+        // A number never equals a non-numeric string.
         Comparison::Foreign => left == right,
     })
 }

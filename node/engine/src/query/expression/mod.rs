@@ -1,10 +1,10 @@
-//! The expressions of APPLY and FILTER in FT.AGGREGATE.
+//! APPLY and FILTER expressions in FT.AGGREGATE.
 //!
-//! An expression is read once and evaluated for each row. A row is anything that knows the values
-//! of its properties; nothing here knows where they come from.
+//! An expression is parsed once and evaluated per row. A row is any source of property values.
 //!
-//! Evaluation fails only where the budget of the query ends. A value that cannot be computed is [`Value::Null`], as the
-//! documentation of RediSearch has it. (Its releases refuse the whole command if one document lacks a property.)
+//! Evaluation fails only if the query's budget runs out. A value that cannot be computed is
+//! [`Value::Null`], as RediSearch documents. (Its releases instead reject the whole command if a
+//! document lacks a property.)
 
 pub(crate) mod calendar;
 mod evaluate;

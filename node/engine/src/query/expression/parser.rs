@@ -18,10 +18,10 @@ const MAX_LEN: usize = 1 << 16;
 /// How deep brackets, signs and functions may be nested.
 const MAX_DEPTH: usize = 100;
 
-/// The most operators between operands.
+/// Maximum number of binary operators.
 const MAX_OPERATORS: usize = 1000;
 
-/// Operators with the strength by which they bind. Longer ones stand before their beginnings.
+/// Operators and their precedence. Longer tokens precede their prefixes.
 const OPERATORS: [(&str, u8, Operator); 14] = [
     ("||", 1, Operator::Or),
     ("&&", 2, Operator::And),
@@ -39,7 +39,7 @@ const OPERATORS: [(&str, u8, Operator); 14] = [
     ("^", 6, Operator::Power),
 ];
 
-/// Why an expression was refused: where, and what was expected there.
+/// A parse error: its offset and what was expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpressionError {
     at: usize,
@@ -52,7 +52,7 @@ impl fmt::Display for ExpressionError {
     }
 }
 
-/// Reads an expression.
+/// Parses an expression.
 pub(crate) fn parse(text: &[u8]) -> Result<Expression, ExpressionError> {
     if text.len() > MAX_LEN {
         return Err(ExpressionError {
@@ -76,7 +76,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// The next byte that is no blank.
+    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         while self.text.get(self.at).is_some_and(u8::is_ascii_whitespace) {
             self.at += 1;
@@ -97,7 +97,7 @@ impl Parser<'_> {
         ExpressionError { at: self.at, why: why.into() }
     }
 
-    /// Operands with operators between them that bind at least so strongly.
+    /// Parses operands joined by operators of precedence `least` or higher.
     fn binary(&mut self, least: u8) -> Result<Expression, ExpressionError> {
         if self.depth >= MAX_DEPTH {
             return Err(
@@ -128,7 +128,7 @@ impl Parser<'_> {
         OPERATORS.into_iter().find(|(token, ..)| rest.starts_with(token.as_bytes()))
     }
 
-    /// An operand with the signs before it.
+    /// Parses an operand with its prefix operators.
     fn unary(&mut self) -> Result<Expression, ExpressionError> {
         let mut signs = Vec::new();
         while let Some(sign @ (b'!' | b'-' | b'+')) = self.peek() {
@@ -177,7 +177,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A name. A backslash takes any character into it.
+    /// Parses a name. A backslash escapes any character.
     fn name(&mut self) -> Vec<u8> {
         let mut name = Vec::new();
         while let Some(&byte) = self.text.get(self.at) {
@@ -196,7 +196,7 @@ impl Parser<'_> {
         name
     }
 
-    /// A text in quotes. A backslash takes punctuation into it.
+    /// Parses a quoted string. A backslash escapes punctuation.
     fn quoted(&mut self, quote: u8) -> Result<Expression, ExpressionError> {
         let begin = self.at;
         self.at += 1;
@@ -243,7 +243,7 @@ impl Parser<'_> {
         Ok(Expression::Literal(Value::Number(number)))
     }
 
-    /// A function, or a literal that is a word.
+    /// Parses a function call or keyword literal.
     fn named(&mut self) -> Result<Expression, ExpressionError> {
         let at = self.at;
         let name = String::from_utf8_lossy(&self.name()).to_ascii_lowercase();

@@ -19,7 +19,7 @@ impl Row for Named {
     }
 }
 
-/// The value as it is printed. The budget must have been charged for it, and for nothing that was freed.
+/// Evaluates and prints an expression, checking that only the result stays charged to the budget.
 fn printed(expression: &Expression, row: &Named) -> Vec<u8> {
     let mut budget = Budget::new(false);
     let value = expression.evaluate(row, &mut budget).unwrap();
@@ -206,7 +206,7 @@ fn no_text_makes_the_parser_panic() {
     assert!(parse(format!("{}1", "1+".repeat(1001)).as_bytes()).is_err());
 }
 
-/// Whether two printed values are equal, numbers to two digits behind the point.
+/// Whether two printed values are equal, comparing numbers to two decimal places.
 fn alike(one: &str, other: &str) -> bool {
     let number = |text: &str| text.trim_start_matches('-').parse::<f64>().ok();
     match (number(one), number(other)) {
@@ -218,8 +218,8 @@ fn alike(one: &str, other: &str) -> bool {
     }
 }
 
-/// RediSearch's recorded replies lie beside the repository, in `shared/search`. Where they are
-/// missing, the test is ignored.
+/// Needs RediSearch's recorded replies in `shared/search`, next to the repository. Ignored without
+/// them.
 #[cairn_needs::needs(recordings)]
 #[test]
 #[ignore = "slow"]
@@ -243,7 +243,7 @@ fn expressions_have_the_values_that_redisearch_computed() {
         for row in &rows[1..] {
             let row = row.as_array().unwrap();
             let pairs = row.chunks(2).map(|pair| (pair[0].as_str().unwrap(), &pair[1]));
-            // Bytes that are no UTF-8 stand there in another form.
+            // Non-UTF-8 values are recorded in another form.
             if pairs.clone().any(|(_, value)| value.is_object()) {
                 continue;
             }
@@ -262,7 +262,7 @@ fn expressions_have_the_values_that_redisearch_computed() {
             let wanted = wanted.as_str().unwrap_or("(null)");
             let found = printed(&expression, &Named(values));
             let found = String::from_utf8_lossy(&found);
-            // The recorded release makes NaN of any division by 0. RediSearch 8 does not.
+            // The recorded release returns NaN for any division by 0. RediSearch 8 does not.
             let is_newer = text.contains('/') && wanted == "nan" && found.ends_with("inf");
             if !alike(&found, wanted) && !is_newer {
                 wrong.push(format!("{text} is {found}, not {wanted}"));

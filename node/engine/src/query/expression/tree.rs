@@ -14,7 +14,7 @@ pub(crate) enum Expression {
     Not(Box<Expression>),
     /// `-a`.
     Minus(Box<Expression>),
-    /// `a + b - c` and its like: each operator takes the value of all that stands before it.
+    /// Binary operators applied left to right, as in `a + b - c`.
     Chain(Box<Expression>, Vec<(Operator, Expression)>),
     /// `case(condition, then, otherwise)`: only one of the two is evaluated.
     Case(Box<[Expression; 3]>),

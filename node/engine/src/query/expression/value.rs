@@ -1,6 +1,6 @@
 //! Values of properties and of expressions.
 
-/// The memory of a value in a row or a list, beside its bytes.
+/// Memory overhead per value in a row or list.
 pub(crate) const VALUE_BYTES: u64 = 96;
 /// The longest text of a number.
 const NUMBER_BYTES_MAX: u64 = 24;
@@ -8,10 +8,10 @@ const NUMBER_BYTES_MAX: u64 = 24;
 /// A value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Value {
-    /// Nothing: a property that a row lacks, or what could not be computed.
+    /// A missing property or an undefined result.
     #[default]
     Null,
-    /// A number. Truth is 1 or 0.
+    /// A number. Booleans are 1 or 0.
     Number(f64),
     /// A text.
     Text(Vec<u8>),
@@ -25,7 +25,7 @@ impl Value {
         Self::Number(f64::from(u8::from(truth)))
     }
 
-    /// Whether a condition with this value holds: not for 0, an empty text or nothing.
+    /// Whether the value is truthy: not 0, empty or null.
     pub(crate) fn holds(&self) -> bool {
         match self {
             Self::Null => false,
@@ -35,7 +35,7 @@ impl Value {
         }
     }
 
-    /// The value as a number. A text is one if all of it is; an empty one counts as 0.
+    /// Converts to a number. A string must parse entirely; an empty one is 0.
     pub(crate) fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
@@ -54,11 +54,11 @@ impl Value {
         }
     }
 
-    /// The most bytes that it is printed as.
+    /// Returns an upper bound on the printed length.
     pub(crate) fn printed_bytes(&self) -> u64 {
         match self {
             Self::Text(text) => text.len() as u64,
-            // An element is printed shorter than it is kept.
+            // An element's printed form is smaller than its accounted size.
             other => NUMBER_BYTES_MAX + other.bytes(),
         }
     }
@@ -70,7 +70,7 @@ impl Value {
         text
     }
 
-    /// Appends the same.
+    /// Appends the printed value.
     pub(crate) fn print_to(&self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.extend_from_slice(b"(null)"),
@@ -88,8 +88,7 @@ impl Value {
     }
 }
 
-/// A number as search replies have it: whole numbers with all their digits, others with twelve, as
-/// `%.12g` prints them.
+/// Formats a number for search replies: integers in full, others like `%.12g`.
 pub(crate) fn print_number(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();
@@ -112,7 +111,7 @@ pub(crate) fn print_number(number: f64) -> String {
     format!("{}e{sign}{:02}", trim(digits), exponent.abs())
 }
 
-/// The number without zeros at the end of its fraction.
+/// Strips trailing zeros from the fraction.
 fn trim(number: &str) -> &str {
     if number.contains('.') { number.trim_end_matches('0').trim_end_matches('.') } else { number }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Reducer {
     pub(super) name: Vec<u8>,
 }
 
-/// A reducer; what it looks at is a property.
+/// A reducer function and its input property.
 #[derive(Debug)]
 pub(super) enum Kind {
     Count,
@@ -28,18 +28,18 @@ pub(super) enum Kind {
     Max(Vec<u8>),
     Average(Vec<u8>),
     Deviation(Vec<u8>),
-    /// The value that so large a part of them does not exceed.
+    /// The given quantile.
     Quantile(Vec<u8>, f64),
-    /// All different values.
+    /// All distinct values.
     List(Vec<u8>),
-    /// That of the first row, by another property if one is named.
+    /// The first row's value, optionally ordered by another property.
     First(Vec<u8>, Option<(Vec<u8>, bool)>),
-    /// So many of them at random.
+    /// A random sample of the given size.
     Sample(Vec<u8>, usize),
 }
 
-/// Makes one row of all that agree in the properties of `by`, in the order in which the groups are met. A list counts
-/// as each of its elements.
+/// Groups rows by the properties in `by`, in first-seen order. A list value joins one group per
+/// element.
 pub(super) fn group(
     lines: &[Line],
     numeric: &BTreeSet<Vec<u8>>,
@@ -76,21 +76,21 @@ pub(super) fn group(
     reduced.collect()
 }
 
-/// The groups that were met so far.
+/// The groups seen so far.
 #[derive(Default)]
 struct Groups<'l> {
-    /// The properties of each, and its rows.
+    /// Each group's key properties and rows.
     all: Vec<(Row, Vec<&'l Line>)>,
-    /// The place of each, by the identities of its properties.
+    /// Maps encoded group keys to indexes in `all`.
     numbers: BTreeMap<Vec<u8>, usize>,
-    /// The identities that are being looked for.
+    /// Scratch buffer for the key being looked up.
     sought: Vec<u8>,
-    /// The memory that the properties of all take.
+    /// Total size of the groups' key properties.
     key_bytes: u64,
 }
 
 impl<'l> Groups<'l> {
-    /// Adds a row to one group for each way to choose a value for every property.
+    /// Adds a row to a group for each combination of its property values.
     fn add(
         &mut self,
         line: &'l Line,
@@ -116,7 +116,7 @@ impl<'l> Groups<'l> {
         Ok(())
     }
 
-    /// The place of the group with these values, which is made if it is new.
+    /// Returns the index of the group with these values, creating it if needed.
     fn number_of(
         &mut self,
         by: &[Vec<u8>],
@@ -124,7 +124,7 @@ impl<'l> Groups<'l> {
         budget: &mut Budget,
     ) -> Outcome<usize> {
         let bytes = values.iter().map(|value| value.printed_bytes()).sum();
-        // A new group has these bytes here, among the numbers, and in its row.
+        // A new group has three copies: in the scratch buffer, the map and its row.
         budget.may_hold(3 * bytes)?;
         budget.read(bytes)?;
         self.sought.clear();
@@ -187,7 +187,7 @@ impl<'l> Members<'l, '_> {
         Ok(numbers)
     }
 
-    /// Each different value once.
+    /// Returns a property's distinct values.
     fn different(&mut self, name: &[u8]) -> Outcome<Vec<Cow<'l, Value>>> {
         let mut values = self.values(name)?;
         let (mut seen, mut is_new) = (BTreeSet::new(), Vec::with_capacity(values.len()));
@@ -226,7 +226,7 @@ impl<'l> Members<'l, '_> {
 }
 
 impl Kind {
-    /// The properties that it looks at.
+    /// Returns the properties that the reducer reads.
     pub(super) fn looked_at(&self) -> Vec<Vec<u8>> {
         match self {
             Kind::Count => Vec::new(),

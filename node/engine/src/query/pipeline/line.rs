@@ -1,4 +1,4 @@
-//! A row while it goes through the steps, which find its properties by their names.
+//! A pipeline row with property lookup by name.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 use crate::query::expression::{Row as Properties, VALUE_BYTES, Value};
 
-/// So many properties are found by going through them. Those behind them are found by an index.
+/// Number of leading properties searched linearly. Later ones are indexed.
 const SEARCHED: usize = 128;
 
 /// A row, and an index of its later properties.
@@ -38,12 +38,12 @@ impl Line {
         Ok(early.or_else(|| self.places.get(name).copied()))
     }
 
-    /// The value of a property as it is kept; `Null` if the row has none of this name.
+    /// Returns a property's stored value, or `Null` if it is missing.
     pub(super) fn get(&self, name: &[u8], budget: &mut Budget) -> Outcome<&Value> {
         Ok(self.place(name, budget)?.map_or(&Value::Null, |at| &self.row[at].1))
     }
 
-    /// Gives the row a property, in the place of one of the same name. The budget holds the value's bytes already.
+    /// Sets or replaces a property. The value must already be charged to the budget.
     pub(super) fn set(&mut self, name: &[u8], value: Value, budget: &mut Budget) -> Outcome {
         if let Some(at) = self.place(name, budget)? {
             budget.release(std::mem::replace(&mut self.row[at].1, value).bytes());
@@ -58,7 +58,7 @@ impl Line {
         Ok(())
     }
 
-    /// The value of a property as what it stands for: the texts of those in `numeric` are numbers.
+    /// Returns a property's value, parsed as a number if it is in `numeric`.
     pub(super) fn value(
         &self,
         name: &[u8],
@@ -86,7 +86,7 @@ impl Properties for Seen<'_> {
     }
 }
 
-/// A value of its own. A copy is charged before it is made.
+/// Converts to an owned value, charging for any copy first.
 pub(super) fn owned(value: Cow<'_, Value>, budget: &mut Budget) -> Outcome<Value> {
     if let Cow::Borrowed(value) = value {
         budget.hold(value.bytes())?;

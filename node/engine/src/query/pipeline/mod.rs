@@ -1,5 +1,5 @@
-//! The steps of FT.AGGREGATE: rows go in, and are computed, filtered, grouped, sorted and cut in the order in which the
-//! command has it. It does not matter where the rows come from, so those of several shards go through one pipeline.
+//! The FT.AGGREGATE pipeline: computes, filters, groups, sorts and limits rows in command order. It
+//! is independent of the rows' source, so rows from several shards share one pipeline.
 
 mod group;
 mod line;
@@ -16,39 +16,39 @@ use super::budget::Budget;
 use super::expression::{Expression, VALUE_BYTES, Value};
 use crate::base::failure::{Failure, Outcome};
 
-/// The property that has a document's key.
+/// The property holding a document's key.
 pub(crate) const KEY: &[u8] = b"__key";
-/// The property that has its score.
+/// The property holding a document's score.
 pub(crate) const SCORE: &[u8] = b"__score";
-/// Rows that SORTBY leaves where the command does not say how many, as in RediSearch.
+/// Default row limit of SORTBY, as in RediSearch.
 const SORTED_ROWS: usize = 10;
 
-/// Properties of a document, or of a group, in the order in which they came.
+/// A document's or group's properties, in insertion order.
 pub(crate) type Row = Vec<(Vec<u8>, Value)>;
 
-/// Rows, and which of their properties stand for numbers though they are kept as text.
+/// Rows, and the properties that are numeric but stored as text.
 #[derive(Debug, Default)]
 pub(crate) struct Rows {
     pub(crate) numeric: BTreeSet<Vec<u8>>,
     pub(crate) rows: Vec<Row>,
 }
 
-/// A step.
+/// A pipeline step.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// APPLY: one more property.
+    /// APPLY: computes a property.
     Apply(Expression, Vec<u8>),
-    /// FILTER: rows for which this holds stay.
+    /// FILTER: keeps matching rows.
     Filter(Expression),
     /// GROUPBY with its reducers.
     Group(Vec<Vec<u8>>, Vec<group::Reducer>),
-    /// SORTBY, by each property in turn; `true` begins with the greatest. MAX says how many rows stay; 0 stands for all.
+    /// SORTBY: the sort keys (`true` is descending) and MAX, where 0 keeps all rows.
     Sort(Vec<(Vec<u8>, bool)>, Option<usize>),
-    /// LIMIT: so many rows, behind so many others.
+    /// LIMIT: offset and count.
     Limit(usize, usize),
 }
 
-/// Gives a row a number as a property, in the place of one of the same name.
+/// Sets or replaces a numeric property.
 pub(crate) fn set(row: &mut Row, name: &[u8], number: f64, budget: &mut Budget) -> Outcome {
     let value = Value::Number(number);
     budget.read((name.len() + row.len()) as u64)?;
@@ -73,7 +73,7 @@ pub(crate) fn row_bytes(row: &[(Vec<u8>, Value)]) -> u64 {
 }
 
 impl Step {
-    /// The properties that it looks at.
+    /// Returns the properties that the step reads.
     fn looked_at(&self) -> Vec<Vec<u8>> {
         let mut names: Vec<Vec<u8>> = Vec::new();
         match self {
@@ -91,10 +91,10 @@ impl Step {
     }
 }
 
-/// The properties that steps need of the documents: those that no step before has made.
+/// Returns the properties to load from documents: those read before any step produces them.
 ///
 /// # Errors
-/// A step looks at a property that a group before it has hidden.
+/// A step reads a property that an earlier GROUPBY dropped.
 pub(crate) fn needed(steps: &[Step]) -> Outcome<Vec<Vec<u8>>> {
     let (mut needed, mut made, mut is_grouped) = (Vec::new(), BTreeSet::new(), false);
     for step in steps {
@@ -132,8 +132,8 @@ pub(crate) fn unknown_property(name: &[u8], remedy: &str) -> Failure {
 }
 
 impl Rows {
-    /// Takes the rows through all steps; returns how many there were before the last steps cut them. Samples are drawn
-    /// from `seed`.
+    /// Runs all steps and returns the row count before the final limits. `seed` drives random
+    /// sampling.
     pub(crate) fn run(&mut self, steps: &[Step], seed: u64, budget: &mut Budget) -> Outcome<usize> {
         let Rows { numeric, rows } = self;
         let lines = std::mem::take(rows).into_iter().map(|row| Line::new(row, budget));

@@ -1,4 +1,4 @@
-//! Reads the steps of FT.AGGREGATE.
+//! Parses FT.AGGREGATE steps.
 
 use cairn_protocol::command::Args;
 
@@ -12,7 +12,7 @@ fn expression(args: &mut Args<'_>) -> Outcome<Expression> {
     expression::parse(args.take()?).map_err(|error| Failure::text(format!("ERR {error}")))
 }
 
-/// Takes one step, if one stands there.
+/// Parses the next step, if there is one.
 pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<Step>) -> Outcome<bool> {
     let step = if args.keyword("APPLY") {
         let text = args.peek().unwrap_or_default();
@@ -35,7 +35,7 @@ pub(crate) fn take_step(args: &mut Args<'_>, steps: &mut Vec<Step>) -> Outcome<b
         if count == 0 && offset > 0 {
             return Err(Failure::reply("ERR the offset of LIMIT must be 0 when its count is 0"));
         }
-        // MAX only says how many rows there are without a LIMIT.
+        // MAX applies only without a LIMIT.
         let arranged =
             steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..) | Step::Filter(_)));
         if let Some(Step::Sort(_, most)) = arranged {

@@ -9,7 +9,7 @@ use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 use crate::query::expression::Value;
 
-/// How two values stand to each other: numbers come before texts, and what is nothing comes last.
+/// Compares values for sorting: numbers before strings, and nulls always last.
 pub(crate) fn compare(one: &Value, other: &Value, is_descending: bool) -> Ordering {
     let order = match (one, other) {
         (Value::Null, Value::Null) => return Ordering::Equal,
@@ -24,7 +24,7 @@ pub(crate) fn compare(one: &Value, other: &Value, is_descending: bool) -> Orderi
     if is_descending { order.reverse() } else { order }
 }
 
-/// The value by which a row is sorted. A list is printed here, and not for each comparison.
+/// Returns a row's sort key. A list is printed once here instead of per comparison.
 pub(super) fn key<'l>(
     line: &'l Line,
     name: &[u8],

@@ -1,80 +1,79 @@
-//! The syntax tree of a query, which the parser makes and the evaluation walks.
+//! The query syntax tree.
 //!
-//! Everything in it is ready for use. Parameters are put in, words are in lower case and stemmed as
-//! those of documents are, tags are written as the field keeps them, and each leaf says by itself
-//! which fields it looks at. In dialect 1 a field that the index lacks, or that holds something
-//! else, matches nothing; the query's notes say so. The other dialects refuse it.
+//! It is fully resolved: parameters are substituted, words are lowercased and stemmed as in
+//! documents, tags are normalized for their field, and each leaf lists its fields. In dialect 1, an
+//! unknown field or one of the wrong type matches nothing and adds a note. Other dialects reject
+//! it.
 
 use std::sync::Arc;
 
 /// A whole query: `filter`, or `filter=>[KNN k @field $blob AS name]`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Query {
-    /// Which documents match. With `knn`: among which documents the nearest are looked for.
+    /// The matching documents, or the pre-filter for `knn`.
     pub(crate) root: Node,
     /// The search for the nearest vectors, if the query asks for one.
     pub(crate) knn: Option<Knn>,
-    /// Hints for a person who wonders why this query finds nothing. FT.EXPLAIN prints them.
+    /// Hints on why the query may match nothing. FT.EXPLAIN prints them.
     pub(crate) notes: Vec<String>,
 }
 
-/// One part of a query, with its attributes `=>{$weight: 2; $slop: 1; $inorder: true}`.
+/// A query node with its attributes `=>{$weight: 2; $slop: 1; $inorder: true}`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
-    /// The condition that the part asks for.
+    /// The node's condition.
     pub(crate) kind: Kind,
-    /// The text fields in which words are looked for; `None` stands for all. It concerns the kinds
-    /// from [`Kind::Word`] to [`Kind::Phrase`]; the others name their field themselves. An empty
-    /// list matches nothing: `@a:(@b:word)` asks for a word that is in both and in neither.
+    /// The text fields to search; `None` means all. Applies to [`Kind::Word`] through
+    /// [`Kind::Phrase`]; other kinds name their own field. An empty list, as from `@a:(@b:word)`,
+    /// matches nothing.
     pub(crate) fields: Option<Arc<[Vec<u8>]>>,
-    /// By how much the score of the part is multiplied; 1 unless given.
+    /// Score multiplier; 1 by default.
     pub(crate) weight: f64,
-    /// How many words may stand between those of an [`Kind::And`]; `None` if that was not said
-    /// here. Then the SLOP of the command decides, if it has one.
+    /// Maximum intervening words in a [`Kind::And`]. `None` defers to the command's SLOP.
     pub(crate) slop: Option<u32>,
-    /// Whether the words of an [`Kind::And`] must stand in this order; `None` if that was not said
-    /// here. Then the INORDER of the command decides.
+    /// Whether the words of a [`Kind::And`] must appear in order. `None` defers to the command's
+    /// INORDER.
     pub(crate) in_order: Option<bool>,
 }
 
 impl Node {
-    /// A part in all fields, without attributes.
+    /// Creates a node over all fields, without attributes.
     pub(crate) fn new(kind: Kind) -> Self {
         Self { kind, fields: None, weight: 1.0, slop: None, in_order: None }
     }
 }
 
-/// The condition that a part of a query asks for.
+/// A query node's condition.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Kind {
     /// `*`: every document.
     All,
     /// No document, for instance because the query has nothing but stop words.
     Nothing,
-    /// A word. A document matches that has the word itself or, if `stem` is given, any word with
-    /// this stem, or the stem as a word. An empty word stands for an empty text (INDEXEMPTY).
+    /// Matches the word or, if `stem` is set, the stem and any word with that stem. An empty word
+    /// matches an empty text (INDEXEMPTY).
     Word {
         /// The word, in lower case.
         word: Vec<u8>,
-        /// Its stem, without any mark; `None` where words are to be taken as they stand.
+        /// Its stem, without the marker byte; `None` for a verbatim match.
         stem: Option<Vec<u8>>,
     },
-    /// `hel*`: words that begin so.
+    /// `hel*`: words with this prefix.
     Prefix(Vec<u8>),
-    /// `*llo`: words that end so.
+    /// `*llo`: words with this suffix.
     Suffix(Vec<u8>),
-    /// `*ell*`: words that have this inside.
+    /// `*ell*`: words containing this.
     Infix(Vec<u8>),
     /// `w'h?l*'`: words that fit the whole pattern; `?` is one character, `*` any number of them.
     Wildcard(Vec<u8>),
-    /// `%helo%`: words at most `distance` insertions, deletions or exchanges away (1 to 3).
+    /// `%helo%`: words within Levenshtein `distance` (1 to 3).
     Fuzzy {
         /// The word, in lower case.
         word: Vec<u8>,
         /// How many changes are allowed.
         distance: u8,
     },
-    /// `"hello world"`: these words one behind the other, none of them stemmed. At least one.
+    /// `"hello world"`: consecutive unstemmed words. At least one.
     Phrase(Vec<Vec<u8>>),
     /// All of the parts. At least two.
     And(Vec<Node>),
@@ -100,7 +99,7 @@ pub(crate) enum Kind {
         /// The upper bound.
         max: Bound,
     },
-    /// `@field:[lon lat 5 km]`: places at most this far away.
+    /// `@field:[lon lat 5 km]`: points within a radius.
     Geo {
         /// The name of the field.
         field: Vec<u8>,
@@ -126,26 +125,25 @@ pub(crate) enum Kind {
         radius: f64,
         /// The vector as the client sent it.
         blob: Vec<u8>,
-        /// The name of the parameter that it came as.
+        /// The name of the vector's parameter.
         param: Vec<u8>,
-        /// `$yield_distance_as`: under which name the distance is part of the reply.
+        /// `$yield_distance_as`: the distance's name in the reply.
         distance_as: Option<Vec<u8>>,
-        /// How thoroughly an approximate index looks. Exact search needs none of it.
+        /// Approximate search options, ignored by exact search.
         effort: Effort,
     },
 }
 
-/// One tag of a filter, written as the field keeps its tags: in lower case unless the field
-/// distinguishes cases.
+/// A tag pattern, lowercased unless the field is case-sensitive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TagValue {
     /// This tag.
     Exact(Vec<u8>),
-    /// Tags that begin so.
+    /// Tags with this prefix.
     Prefix(Vec<u8>),
-    /// Tags that end so.
+    /// Tags with this suffix.
     Suffix(Vec<u8>),
-    /// Tags that have this inside.
+    /// Tags containing this.
     Infix(Vec<u8>),
     /// Tags that fit the whole pattern.
     Wildcard(Vec<u8>),
@@ -186,7 +184,7 @@ impl Unit {
         }
     }
 
-    /// How many metres it has, as GEOSEARCH counts them.
+    /// Returns the unit's length in metres, as in GEOSEARCH.
     pub(crate) fn metres(self) -> f64 {
         match self {
             Self::Metres => 1.0,
@@ -206,11 +204,11 @@ pub(crate) struct Knn {
     pub(crate) k: u64,
     /// The vector as the client sent it.
     pub(crate) blob: Vec<u8>,
-    /// The name of the parameter that it came as.
+    /// The name of the vector's parameter.
     pub(crate) param: Vec<u8>,
-    /// Under which name the distance is part of the reply: `__FIELD_score` unless given.
+    /// The distance's name in the reply; `__FIELD_score` by default.
     pub(crate) distance_as: Vec<u8>,
-    /// How thoroughly an approximate index looks. Exact search needs none of it.
+    /// Approximate search options, ignored by exact search.
     pub(crate) effort: Effort,
 }
 
@@ -229,7 +227,7 @@ pub(crate) struct Effort {
     pub(crate) policy: Option<HybridPolicy>,
 }
 
-/// How a search for the nearest vectors regards the filter.
+/// How a KNN search applies its filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HybridPolicy {
     /// `ADHOC_BF`: compare the vectors of all documents that match the filter.

@@ -1,11 +1,11 @@
-//! `=>{$weight: 2; $slop: 1}`: attributes of a part.
+//! Node attributes: `=>{$weight: 2; $slop: 1}`.
 
 use super::ast::{Effort, HybridPolicy, Kind, Node};
 use super::error::{QueryError, quote};
 use super::parser::Parser;
 use super::values::{parse_count, parse_number};
 
-/// An attribute or an option: its name in capital letters, its value and its place.
+/// An attribute or option: its uppercase name, value and offset.
 pub(super) struct Attribute {
     pub(super) name: Vec<u8>,
     pub(super) value: Vec<u8>,
@@ -13,7 +13,7 @@ pub(super) struct Attribute {
 }
 
 impl Parser<'_> {
-    /// The part that was just read, with the attributes behind it.
+    /// Parses trailing attributes and applies them to `part`.
     pub(super) fn attributes(&mut self, part: Option<Node>) -> Result<Option<Node>, QueryError> {
         let mut part = part;
         loop {
@@ -28,7 +28,7 @@ impl Parser<'_> {
                 Some(b'[') => return Ok(part),
                 _ => return Err(ahead.error("expected attributes `{...}` or `[KNN ...]` here")),
             }
-            // A stop word has vanished, but what is wrong about its attributes is still wrong.
+            // Validate the attributes even of a dropped stop word.
             let mut vanished = Node::new(Kind::Nothing);
             let node = part.as_mut().unwrap_or(&mut vanished);
             for attribute in self.attribute_list()? {
@@ -60,7 +60,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A value that a blank or one of `ends` ends, or a parameter.
+    /// Parses a parameter, or a value terminated by whitespace or one of `ends`.
     pub(super) fn value(&mut self, ends: &[u8]) -> Result<Vec<u8>, QueryError> {
         self.reader.skip_blanks();
         if self.reader.eat("$") {
@@ -72,13 +72,13 @@ impl Parser<'_> {
         }
     }
 
-    /// An attribute or an option cannot be like this.
+    /// Returns a syntax error at an attribute or option.
     pub(super) fn wrong(&self, attribute: &Attribute, why: &str) -> QueryError {
         QueryError::syntax(self.reader.text, attribute.at, why)
     }
 }
 
-/// Sets one attribute of a part, or says why that is not possible.
+/// Validates and sets a node attribute.
 fn set(node: &mut Node, Attribute { name, value, .. }: &Attribute) -> Result<(), String> {
     match name.as_slice() {
         b"WEIGHT" => {
@@ -90,7 +90,7 @@ fn set(node: &mut Node, Attribute { name, value, .. }: &Attribute) -> Result<(),
             node.slop = Some(slop.ok_or("the slop must be a whole number, 0 or above")?);
         }
         b"INORDER" => node.in_order = Some(truth(value)?),
-        // Words are never looked for by their sound here, so that nothing is to be switched.
+        // Phonetic matching is unsupported, so the flag has no effect.
         b"PHONETIC" => drop(truth(value)?),
         _ => {
             let Kind::VectorRange { distance_as, effort, .. } = &mut node.kind else {
@@ -115,8 +115,7 @@ fn truth(value: &[u8]) -> Result<bool, String> {
 }
 
 impl Effort {
-    /// Sets an option of a search for vectors, whose name is in capital letters, or says why that is
-    /// not possible.
+    /// Validates and sets a vector search option. `name` must be uppercase.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), String> {
         let count = || {
             let count = parse_count(value).filter(|&count| count > 0);
@@ -137,7 +136,7 @@ impl Effort {
                     _ => return Err("HYBRID_POLICY is ADHOC_BF or BATCHES".to_owned()),
                 });
             }
-            // They steer what RediSearch does inside, and never what is found.
+            // These tune RediSearch's internals and never affect results.
             b"SEARCH_BUFFER_CAPACITY" | b"USE_SEARCH_HISTORY" | b"SHARD_K_RATIO" => {}
             _ => return Err(format!("`{}` is no option of a vector search", quote(name))),
         }

@@ -27,7 +27,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Operands with `|` between them, as one more part of a sequence.
+    /// Parses `|`-separated operands and appends them to a sequence.
     fn union_1(&mut self, group: &mut Group, unions: &mut Vec<Node>) -> Result<(), QueryError> {
         let mut operands = Vec::new();
         loop {
@@ -43,7 +43,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// An operand. A sign takes what follows it up to the next sign.
+    /// Parses an operand. A `-` or `~` applies to everything up to the next one.
     pub(super) fn signed_1(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         let Some(sign) = self.sign() else { return self.words_or_part(group) };
         let node = self.nested(|parser| {
@@ -57,7 +57,7 @@ impl Parser<'_> {
         Ok(node.map(|node| self.node(sign(Box::new(node)))))
     }
 
-    /// Words in a row, or something else.
+    /// Parses consecutive words, or another kind of operand.
     fn words_or_part(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         if !self.begins_plain_word() {
             return self.part(group);

@@ -50,7 +50,7 @@ impl Parser<'_> {
         Ok(node.map(|node| self.node(sign(Box::new(node)))))
     }
 
-    /// Reads `-` or `~`, if one stands here.
+    /// Consumes `-` or `~`, if present.
     pub(super) fn sign(&mut self) -> Option<fn(Box<Node>) -> Kind> {
         if self.begins_number() {
             return None;

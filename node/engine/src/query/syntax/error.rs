@@ -1,16 +1,16 @@
-//! Why a query was refused.
+//! Query parse errors.
 
 use std::fmt;
 
-/// How much of a query an error or a note quotes.
+/// Maximum characters quoted in an error or note.
 const QUOTED: usize = 40;
 
-/// A query that was refused, told to the person who wrote it: where, and what to do.
+/// A user-facing query error, with its position and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueryError(String);
 
 impl QueryError {
-    /// The query `text` cannot go on like this at byte `at`.
+    /// A syntax error at byte `at` of `text`.
     pub(super) fn syntax(text: &[u8], at: usize, why: &str) -> Self {
         let rest = text.get(at..).unwrap_or_default();
         let near = rest.split(u8::is_ascii_whitespace).next().unwrap_or_default();
@@ -20,12 +20,12 @@ impl QueryError {
         Self(format!("Syntax error at offset {at} near {}: {why}", quote(near)))
     }
 
-    /// The field `name` at byte `at` is not what the query needs. RediSearch's words for the fault come first.
+    /// An error about the field `name` at byte `at`. It starts with RediSearch's wording, `fault`.
     pub(super) fn field(fault: &str, name: &[u8], at: usize, why: &str) -> Self {
         Self(format!("{fault} at offset {at} near {}: {why}", quote(name)))
     }
 
-    /// The query is well written, but asks for something that there is not.
+    /// A semantic error in a well-formed query.
     pub(super) fn meaning(why: String) -> Self {
         Self(why)
     }
@@ -37,7 +37,7 @@ impl fmt::Display for QueryError {
     }
 }
 
-/// A piece of a query for a message: readable, and not too long.
+/// Sanitizes and truncates query text for a message.
 pub(super) fn quote(text: &[u8]) -> String {
     let mut quoted: String = String::from_utf8_lossy(&text[..text.len().min(4 * QUOTED)])
         .chars()

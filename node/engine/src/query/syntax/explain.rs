@@ -2,12 +2,12 @@
 
 use super::ast::{Effort, Kind, Knn, Node, Query, TagValue};
 
-/// Parts are left out behind so many bytes. Each line repeats the names of its fields, so a short query can have more.
+/// Output is truncated beyond this. Each line repeats its field names, so even a short query can
+/// exceed it.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 
-/// The tree of a query as text, a line for each part. Notes for people who wonder why a query finds
-/// nothing stand behind it, each on a line that begins with `#`. FT.EXPLAINCLI has the same lines,
-/// and an empty one at the end.
+/// Prints a query's tree, one node per line, followed by its notes on lines starting with `#`.
+/// FT.EXPLAINCLI returns the same lines plus an empty one.
 pub(crate) fn explain(query: &Query) -> String {
     let mut tree = Tree::default();
     match &query.knn {

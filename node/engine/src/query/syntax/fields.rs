@@ -1,4 +1,4 @@
-//! `@field:...`: what is asked of one field, or of several.
+//! Field filters: `@field:...`.
 
 use super::ast::{Bound, Kind, Node};
 use super::error::{QueryError, quote};
@@ -7,7 +7,7 @@ use super::schema::FieldKind;
 use crate::query::text::words::take_word;
 
 impl Parser<'_> {
-    /// A part that begins with `@`.
+    /// Parses a clause that starts with `@`.
     pub(super) fn field_part(&mut self) -> Result<Option<Node>, QueryError> {
         let at = self.reader.at;
         let nests = self.request.dialect == Dialect::One;
@@ -49,7 +49,7 @@ impl Parser<'_> {
         Ok(name)
     }
 
-    /// A part whose words are looked for in these fields.
+    /// Parses a text clause restricted to these fields.
     fn in_fields(&mut self, names: &[Vec<u8>]) -> Result<Option<Node>, QueryError> {
         for name in names {
             self.expect_kind(name, FieldKind::Text { stemmed: true })?;
@@ -76,7 +76,7 @@ impl Parser<'_> {
         Ok(part)
     }
 
-    /// `@field==5`, `@field>=5` and their like, if a comparison stands here.
+    /// Parses a comparison such as `@field>=5`, if present.
     fn comparison(&mut self, names: &[Vec<u8>]) -> Result<Option<Node>, QueryError> {
         const SIGNS: [&str; 6] = ["==", "!=", ">=", "<=", ">", "<"];
         let Some(sign) = SIGNS.into_iter().find(|sign| self.reader.eat(sign)) else {
@@ -123,14 +123,15 @@ impl Parser<'_> {
         self.wrong_field(&format!("Expected a {} field", wanted.name()), name, &why)
     }
 
-    /// The index lacks a field that the query names.
+    /// Handles a field that the index lacks.
     pub(super) fn unknown_field(&mut self, name: &[u8]) -> Result<(), QueryError> {
         let why =
             format!("The index has no field `{}`; FT.INFO lists those that it has", quote(name));
         self.wrong_field("Unknown field", name, &why)
     }
 
-    /// Such a field matches nothing in dialect 1. The others refuse it, since its negation would match everything.
+    /// An invalid field matches nothing in dialect 1. Other dialects reject it, since its negation
+    /// would match everything.
     fn wrong_field(&mut self, fault: &str, name: &[u8], why: &str) -> Result<(), QueryError> {
         if self.request.dialect > Dialect::One {
             return Err(QueryError::field(fault, name, self.field_at, why));

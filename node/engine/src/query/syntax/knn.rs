@@ -1,4 +1,5 @@
-//! The whole query, and its vectors: `filter=>[KNN k @field $blob]` and `[VECTOR_RANGE r $blob]`.
+//! The top-level query and vector clauses: `filter=>[KNN k @field $blob]` and `[VECTOR_RANGE r
+//! $blob]`.
 
 use super::ast::{Effort, Kind, Knn, Node};
 use super::attributes::Attribute;
@@ -8,7 +9,7 @@ use super::schema::FieldKind;
 use super::values::{parse_count, parse_number};
 
 impl Parser<'_> {
-    /// Everything from the first byte to the last.
+    /// Parses the whole query.
     pub(super) fn query(&mut self) -> Result<(Node, Option<Knn>), QueryError> {
         self.skip_ignored();
         if self.reader.peek().is_none() {
@@ -38,12 +39,12 @@ impl Parser<'_> {
                 "The query has nothing but stop words, which no index keeps.".to_owned()
             });
         }
-        // Where a filter has vanished, what it belonged to stays.
+        // If the filter had only stop words, KNN runs unfiltered.
         let otherwise = if knn.is_some() { Kind::All } else { Kind::Nothing };
         Ok((filter.unwrap_or_else(|| Node::new(otherwise)), knn))
     }
 
-    /// `[KNN k @field $blob option value ... AS name]`, with attributes behind it.
+    /// Parses `[KNN k @field $blob option value ... AS name]` and trailing attributes.
     fn knn(&mut self) -> Result<Knn, QueryError> {
         self.reader.skip_blanks();
         self.reader.expect("[", "expected `[KNN ...]` here")?;
@@ -95,7 +96,7 @@ impl Parser<'_> {
         knn.effort.set(&option.name, &option.value).map_err(|why| self.wrong(option, &why))
     }
 
-    /// `VECTOR_RANGE radius $blob option value ...]`, behind its first word.
+    /// Parses `radius $blob option value ...]` after `VECTOR_RANGE`.
     pub(super) fn vector_range(&mut self, field: Vec<u8>) -> Result<Kind, QueryError> {
         self.check_vector(&field, self.reader.at)?;
         self.reader.skip_blanks();

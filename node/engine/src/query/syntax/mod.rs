@@ -1,15 +1,13 @@
 //! The query language of FT.SEARCH and FT.AGGREGATE, in its four dialects.
 //!
-//! [`parse`] turns the text of a query into the tree of [`ast`], and [`explain`] prints that tree.
-//! Nothing here knows the store, or how a query is evaluated.
+//! [`parse`] builds the [`ast`] and [`explain`] prints it. Nothing here depends on the store or on
+//! evaluation.
 //!
-//! The dialects differ in what binds (`dialect_1`, `dialect_2`) and in what dialect 1 lacks:
-//! parameters, vectors, wildcards, comparisons and `ismissing`. Dialects 3 and 4 read queries as
-//! dialect 2 does.
+//! The dialects differ in precedence (`dialect_1`, `dialect_2`), and dialect 1 lacks parameters,
+//! vectors, wildcards, comparisons and `ismissing`. Dialects 3 and 4 parse like dialect 2.
 //!
-//! Where RediSearch finds a tag with unescaped punctuation wrong, or looks for another tag than the
-//! one that stands there, this parser takes the tag as it stands: that backslashes are missing is
-//! the first complaint of its users.
+//! Where RediSearch rejects or misreads a tag with unescaped punctuation, this parser takes it
+//! literally, since escaping is its users' most common complaint.
 
 pub(crate) mod ast;
 mod attributes;

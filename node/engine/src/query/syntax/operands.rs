@@ -1,4 +1,4 @@
-//! The smallest parts of a query: words, phrases, patterns, brackets.
+//! Primary operands: words, phrases, patterns and parentheses.
 
 use super::ast::{Kind, Node};
 use super::error::{QueryError, quote};
@@ -9,7 +9,7 @@ use super::words::Sought;
 use crate::query::text::words::{is_separator, normal_form, take_word};
 
 impl Parser<'_> {
-    /// Leaves out what separates words and means nothing else.
+    /// Skips separators that have no syntactic meaning.
     pub(super) fn skip_ignored(&mut self) {
         while let Some(byte) = self.reader.peek() {
             let ignored = match byte {
@@ -28,14 +28,14 @@ impl Parser<'_> {
         }
     }
 
-    /// Whether no further operand follows. Leaves out what means nothing.
+    /// Skips separators and returns whether the sequence ends.
     pub(super) fn ends_sequence(&mut self) -> bool {
         self.skip_ignored();
         matches!(self.reader.peek(), None | Some(b')' | b'|'))
             || self.reader.rest().starts_with(b"=>")
     }
 
-    /// Whether a word ends right before this place.
+    /// Whether a word ends immediately before the cursor.
     pub(super) fn follows_word(&self) -> bool {
         self.reader.previous().is_some_and(|byte| !is_separator(byte))
     }
@@ -44,17 +44,17 @@ impl Parser<'_> {
         self.reader.rest().get(1).is_some_and(u8::is_ascii_digit)
     }
 
-    /// Whether a `-` stands here that is the sign of a number.
+    /// Whether a negative number starts at the cursor.
     pub(super) fn begins_number(&self) -> bool {
         self.reader.peek() == Some(b'-') && self.digit_follows()
     }
 
-    /// Whether the `'` at this place opens a quotation, and is no apostrophe.
+    /// Whether the `'` at the cursor opens a quotation rather than being an apostrophe.
     fn opens_quotation(&self) -> bool {
         !self.follows_word() && self.reader.closing_quote().is_some()
     }
 
-    /// Whether an ordinary word begins here, without a star behind it.
+    /// Whether a word without a trailing `*` starts at the cursor.
     pub(super) fn begins_plain_word(&self) -> bool {
         let rest = self.reader.rest();
         if self.begins_number() {
@@ -64,7 +64,7 @@ impl Parser<'_> {
         len > 0 && rest.get(len) != Some(&b'*')
     }
 
-    /// A part with its attributes. `None` if it is a stop word.
+    /// Parses a clause and its attributes. `None` for a stop word.
     pub(super) fn part(&mut self, group: &mut Group) -> Result<Option<Node>, QueryError> {
         self.count_part()?;
         let part = match self.reader.peek() {
@@ -117,7 +117,7 @@ impl Parser<'_> {
         Ok(node)
     }
 
-    /// Whether the `*` at this place stands alone.
+    /// Whether the `*` at the cursor stands alone.
     fn is_star(&self) -> bool {
         match self.reader.rest().get(1) {
             None | Some(b')' | b'|' | b'=') => true,
@@ -158,7 +158,7 @@ impl Parser<'_> {
         self.written_word(&word, Sought::Whole)
     }
 
-    /// `"..."` or `'...'`: these words in a row. `None` if all are stop words.
+    /// Parses a quoted phrase. `None` if it has only stop words.
     fn phrase(&mut self) -> Result<Option<Node>, QueryError> {
         let Some(end) = self.reader.closing_quote() else {
             let why = "this quotation never ends; write \\\" to look for the character";
@@ -180,7 +180,7 @@ impl Parser<'_> {
         Ok((!words.is_empty()).then(|| self.node(Kind::Phrase(words))))
     }
 
-    /// `""`: fields that are there, but empty. The quotation ends at `end`.
+    /// Parses `""`, which matches present but empty fields. The quotation ends at `end`.
     fn empty_text(&mut self, end: usize) -> Result<Node, QueryError> {
         let Some(fields) = self.fields.clone() else {
             self.reader.at = end;
@@ -207,7 +207,7 @@ impl Parser<'_> {
         self.written_word(&word, Sought::Starred { before, behind })
     }
 
-    /// A word as it stands, or the value of a parameter as one word.
+    /// Parses a literal word, or a parameter as a single word.
     fn word_or_param(&mut self) -> Result<Vec<u8>, QueryError> {
         if self.reader.peek() == Some(b'$') {
             self.require_dialect_2("parameters")?;
@@ -246,7 +246,7 @@ impl Parser<'_> {
         self.written_word(&word, Sought::Fuzzy(signs as u8))
     }
 
-    /// Whether `w'...'` stands here.
+    /// Whether `w'...'` starts at the cursor.
     pub(super) fn begins_wildcard(&self) -> bool {
         let mut quotation = self.reader;
         self.request.dialect > Dialect::One && quotation.eat("w'") && {
@@ -261,8 +261,7 @@ impl Parser<'_> {
         Ok(self.node(Kind::Wildcard(normal_form(&pattern))))
     }
 
-    /// The pattern of a `w'...'`, whose quotation is known to end. Backslashes stay where the pattern
-    /// needs them.
+    /// Parses the pattern of a `w'...'` known to be terminated, keeping the pattern's own escapes.
     pub(super) fn pattern(&mut self) -> Result<Vec<u8>, QueryError> {
         self.reader.at += 1;
         let end = self.reader.closing_quote().unwrap_or(self.reader.text.len());
@@ -287,7 +286,7 @@ impl Parser<'_> {
         Ok(pattern)
     }
 
-    /// `ismissing(@field)`, if it stands here.
+    /// Parses `ismissing(@field)`, if present.
     fn missing(&mut self) -> Result<Option<Node>, QueryError> {
         const NAME: &[u8] = b"ismissing";
         let mut ahead = self.reader;
@@ -315,7 +314,7 @@ impl Parser<'_> {
         Ok(Some(Node::new(Kind::Missing { field })))
     }
 
-    /// Refuses what dialect 1 lacks.
+    /// Rejects the feature `what` in dialect 1.
     pub(super) fn require_dialect_2(&self, what: &str) -> Result<(), QueryError> {
         if self.request.dialect == Dialect::One {
             let why = format!("{what} need DIALECT 2: add it to the command");
@@ -324,7 +323,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Notes that a `-` right behind a word, which was just read, leaves documents out.
+    /// Adds a note that a `-` directly after a word is a negation.
     pub(super) fn note_glued_minus(&mut self) {
         let rest = self.reader.rest();
         let word = &rest[..take_word(rest).1];

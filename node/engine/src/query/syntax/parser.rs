@@ -1,4 +1,4 @@
-//! The parser: what all parts of the grammar share.
+//! Parser state and helpers shared across the grammar.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +15,14 @@ const MAX_LEN: usize = 1 << 20;
 /// How deep brackets and signs may be nested.
 const MAX_DEPTH: usize = 100;
 
-/// The most parts of a query.
+/// Maximum clauses per query.
 const MAX_PARTS: usize = 50_000;
 
-/// The most bytes that a query takes from its parameters. A short query could otherwise repeat a
-/// long parameter many times.
+/// Maximum bytes substituted from parameters. A short query could otherwise repeat a large
+/// parameter many times.
 const MAX_TAKEN: usize = 64 << 20;
 
-/// The most notes for the writer of a query.
+/// Maximum notes per query.
 const MAX_NOTES: usize = 10;
 
 /// The version of the query language that a command asks for.
@@ -32,9 +32,9 @@ pub(crate) enum Dialect {
     One = 1,
     /// The dialect that client libraries use.
     Two,
-    /// As two; replies have JSON arrays whole.
+    /// Like dialect 2, but replies contain whole JSON arrays.
     Three,
-    /// As two.
+    /// Parsed like dialect 2.
     Four,
 }
 
@@ -59,13 +59,13 @@ pub(crate) struct Request<'a> {
     pub(crate) analysis: &'a Analysis,
     /// PARAMS.
     pub(crate) params: &'a BTreeMap<Vec<u8>, Vec<u8>>,
-    /// VERBATIM: whether words are taken as they stand, without their stems.
+    /// VERBATIM: disables stemming.
     pub(crate) verbatim: bool,
     /// INFIELDS: the text fields that the whole query is limited to.
     pub(crate) in_fields: Option<&'a [Vec<u8>]>,
 }
 
-/// Reads a query.
+/// Parses a query.
 pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryError> {
     if text.len() > MAX_LEN {
         return Err(QueryError::meaning(format!(
@@ -88,7 +88,7 @@ pub(crate) fn parse(text: &[u8], request: Request<'_>) -> Result<Query, QueryErr
     Ok(Query { root, knn, notes: parser.notes })
 }
 
-/// The names that are fields of the index, each once. Every word of a query goes through such a list.
+/// Drops unknown and duplicate field names, since every query word scans this list.
 pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
     let mut seen = BTreeSet::new();
     names
@@ -98,15 +98,15 @@ pub(super) fn known(names: &[Vec<u8>], schema: &dyn Schema) -> Arc<[Vec<u8>]> {
         .collect()
 }
 
-/// A query that is being read.
+/// The query parser.
 pub(super) struct Parser<'a> {
     pub(super) reader: Reader<'a>,
     pub(super) request: Request<'a>,
-    /// The text fields that words at this place are looked for in; `None` stands for all.
+    /// The text fields in scope; `None` means all.
     pub(super) fields: Option<Arc<[Vec<u8>]>>,
     /// The offset of the `@` that was read last.
     pub(super) field_at: usize,
-    /// Whether this place is inside the brackets of `@field:(...)`.
+    /// Whether the cursor is inside `@field:(...)`.
     pub(super) in_field: bool,
     pub(super) depth: usize,
     pub(super) parts: usize,
@@ -117,9 +117,9 @@ pub(super) struct Parser<'a> {
 /// The content of one pair of brackets, or of the whole query.
 #[derive(Default)]
 pub(super) struct Group {
-    /// How many operands there are. One that is a stop word counts.
+    /// Number of operands, including stop words.
     pub(super) operands: usize,
-    /// Where a `*` stands that means all documents.
+    /// Offset of a match-all `*`.
     pub(super) star: Option<usize>,
 }
 
@@ -156,7 +156,7 @@ impl Parser<'_> {
         found
     }
 
-    /// Counts a part of the query.
+    /// Counts a clause against the limit.
     pub(super) fn count_part(&mut self) -> Result<(), QueryError> {
         self.parts += 1;
         if self.parts > MAX_PARTS {
@@ -166,12 +166,12 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// A part in the fields of this place.
+    /// Creates a node over the fields in scope.
     pub(super) fn node(&self, kind: Kind) -> Node {
         Node { fields: self.fields.clone(), ..Node::new(kind) }
     }
 
-    /// The value of a parameter whose name begins here, behind `$`.
+    /// Parses a parameter name after `$` and returns its value.
     pub(super) fn param(&mut self) -> Result<Vec<u8>, QueryError> {
         let name = self.reader.take_name();
         if name.is_empty() {
@@ -186,7 +186,7 @@ impl Parser<'_> {
         self.take_param(value)
     }
 
-    /// The value of a parameter, unless the query takes too much from its parameters.
+    /// Copies a parameter's value, enforcing the substitution limit.
     pub(super) fn take_param(&mut self, value: &[u8]) -> Result<Vec<u8>, QueryError> {
         self.taken += value.len();
         if self.taken > MAX_TAKEN {
@@ -195,7 +195,7 @@ impl Parser<'_> {
         Ok(value.to_vec())
     }
 
-    /// Notes something for the writer of the query who wonders why it finds nothing.
+    /// Adds a note on why the query may match nothing.
     pub(super) fn explain(&mut self, note: impl FnOnce() -> String) {
         if self.notes.len() < MAX_NOTES {
             let note = note();
@@ -206,12 +206,12 @@ impl Parser<'_> {
     }
 }
 
-/// The parts as one: all of them must match. `None` if all vanished as stop words.
+/// Builds an intersection. `None` if all clauses were stop words.
 pub(super) fn all_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
     if parts.len() > 1 { Some(node(Kind::And(parts))) } else { parts.pop() }
 }
 
-/// The parts as one: any of them must match. `None` if all vanished as stop words.
+/// Builds a union. `None` if all clauses were stop words.
 pub(super) fn any_of(mut parts: Vec<Node>, node: impl FnOnce(Kind) -> Node) -> Option<Node> {
     if parts.len() > 1 { Some(node(Kind::Or(parts))) } else { parts.pop() }
 }

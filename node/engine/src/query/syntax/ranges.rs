@@ -1,11 +1,11 @@
-//! `@field:[...]`: numbers, places and vectors within bounds.
+//! Numeric, geo and vector ranges: `@field:[...]`.
 
 use super::ast::{Bound, Kind, Unit};
 use super::error::QueryError;
 use super::parser::Parser;
 use super::schema::FieldKind;
 
-/// The greatest latitude that the geohashes of places reach, as in GEOADD.
+/// The maximum latitude of a geohash, as in GEOADD.
 const MAX_LATITUDE: f64 = 85.051_128_78;
 
 impl Parser<'_> {
@@ -60,7 +60,7 @@ impl Parser<'_> {
         Ok(Kind::Range { field, min, max })
     }
 
-    /// The unit behind a place, and the closing bracket.
+    /// Parses a geo filter's unit and closing bracket.
     fn geo(
         &mut self,
         field: Vec<u8>,
@@ -85,7 +85,7 @@ impl Parser<'_> {
         Err(QueryError::syntax(self.reader.text, at, why))
     }
 
-    /// Blanks separate the values of a range; a comma does as well.
+    /// Skips the whitespace and commas between a range's values.
     fn skip_between(&mut self) {
         self.reader.skip_blanks();
         while self.reader.eat(",") {
@@ -94,7 +94,7 @@ impl Parser<'_> {
     }
 }
 
-/// Whether no number lies between the two.
+/// Whether the range is empty.
 fn is_empty(min: Bound, max: Bound) -> bool {
     min.value > max.value || (min.value == max.value && !(min.inclusive && max.inclusive))
 }

@@ -1,9 +1,9 @@
-//! The text of a query and the place that was reached in it.
+//! A cursor over query text.
 
 use super::error::QueryError;
 use crate::query::text::words::is_separator;
 
-/// A place in the text of a query.
+/// A position in a query's text.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader<'a> {
     pub(super) text: &'a [u8],
@@ -21,12 +21,12 @@ impl<'a> Reader<'a> {
         self.text.get(self.at).copied()
     }
 
-    /// The byte before this place.
+    /// The byte before the cursor.
     pub(super) fn previous(&self) -> Option<u8> {
         self.at.checked_sub(1).map(|at| self.text[at])
     }
 
-    /// Reads `token` if it stands here.
+    /// Consumes `token` if it is next.
     pub(super) fn eat(&mut self, token: &str) -> bool {
         let found = self.rest().starts_with(token.as_bytes());
         if found {
@@ -35,12 +35,12 @@ impl<'a> Reader<'a> {
         found
     }
 
-    /// Reads `token`, or says that `wanted` was expected here.
+    /// Consumes `token`, or fails with the message `wanted`.
     pub(super) fn expect(&mut self, token: &str, wanted: &str) -> Result<(), QueryError> {
         if self.eat(token) { Ok(()) } else { Err(self.error(wanted)) }
     }
 
-    /// Leaves out blanks.
+    /// Skips whitespace.
     pub(super) fn skip_blanks(&mut self) {
         self.at += self.rest().iter().take_while(|&&byte| is_blank(byte)).count();
     }
@@ -62,8 +62,7 @@ impl<'a> Reader<'a> {
         &rest[..len]
     }
 
-    /// Where the quotation that begins here ends: the place of the second quote. Quotes behind a
-    /// backslash do not count.
+    /// Returns the offset of the unescaped quote that closes the one at the cursor.
     pub(super) fn closing_quote(&self) -> Option<usize> {
         let quote = self.peek()?;
         let mut at = self.at + 1;
@@ -76,7 +75,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The query cannot go on like this here.
+    /// Returns a syntax error at the cursor.
     pub(super) fn error(&self, why: &str) -> QueryError {
         QueryError::syntax(self.text, self.at, why)
     }

@@ -1,4 +1,4 @@
-//! The parser's knowledge of an index: its fields, as far as they decide the meaning of a query.
+//! The parts of an index's schema that affect parsing.
 
 use crate::query::text::synonyms::Synonyms;
 use crate::query::text::tags::TagRules;
@@ -8,8 +8,7 @@ pub(crate) trait Schema {
     /// The field of this name, if the index has one.
     fn field(&self, name: &[u8]) -> Option<Field>;
 
-    /// Whether words without a field are looked for by their stem, too: whether any text field is
-    /// without NOSTEM.
+    /// Whether unqualified words are stemmed, that is, whether any text field lacks NOSTEM.
     fn stems(&self) -> bool;
 
     /// Its synonyms.
@@ -41,7 +40,7 @@ pub(crate) enum FieldKind {
     Tag(TagRules),
     /// Numbers.
     Numeric,
-    /// Places.
+    /// Geo points.
     Geo,
     /// Vectors.
     Vector,

@@ -1,7 +1,7 @@
-//! `@field:{a | b*}`: tags.
+//! Tag filters: `@field:{a | b*}`.
 //!
-//! A tag is taken as it stands between the braces and `|`, without blanks around it. Only `|`, `}`,
-//! `{`, `$` and `*` need a backslash, or quotes around the tag.
+//! A tag is the literal text between braces and `|`, trimmed. Only `|`, `}`, `{`, `$` and `*` need
+//! escaping or quoting.
 
 use super::ast::{Kind, TagValue};
 use super::error::{QueryError, quote};
@@ -12,7 +12,7 @@ use super::schema::FieldKind;
 use crate::query::text::tags::TagRules;
 use crate::query::text::words::is_escapable;
 
-/// How tags are read that the index does not keep.
+/// Fallback rules for fields that are not tag fields of the index.
 const ANY: TagRules = TagRules { separator: None, case_sensitive: false };
 
 impl Parser<'_> {
@@ -45,7 +45,7 @@ impl Parser<'_> {
         }
     }
 
-    /// One tag, up to the `|` or `}` behind it.
+    /// Parses one tag, up to the next `|` or `}`.
     fn tag(&mut self) -> Result<TagValue, QueryError> {
         if self.begins_wildcard() {
             let pattern = self.pattern()?;
@@ -128,7 +128,7 @@ impl Parser<'_> {
         Ok((unescaped(written), star.is_some()))
     }
 
-    /// Notes why the field can have no such tag.
+    /// Adds a note if the field can never contain this tag.
     fn explain_tag(&mut self, field: &[u8], value: &TagValue, rules: TagRules) {
         let text = value.text();
         if let Some(separator) = rules.separator.filter(|separator| text.contains(separator)) {
@@ -158,7 +158,7 @@ impl TagValue {
         }
     }
 
-    /// The same with another text.
+    /// Transforms the text, keeping the match kind.
     fn map(&self, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Self {
         let text = change(self.text());
         match self {
@@ -184,7 +184,7 @@ fn unescaped(text: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// The text without blanks at its end, except one behind a backslash.
+/// Trims unescaped trailing whitespace.
 fn trim_end(mut text: &[u8]) -> &[u8] {
     while let [rest @ .., last] = text {
         let backslashes = rest.iter().rev().take_while(|&&byte| byte == b'\\').count();

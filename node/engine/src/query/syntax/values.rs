@@ -1,11 +1,12 @@
-//! Numbers in a query, as they stand there or as parameters.
+//! Numeric literals and parameters in queries.
 
 use super::ast::Bound;
 use super::error::{QueryError, quote};
 use super::parser::Parser;
 
 impl Parser<'_> {
-    /// A number, which a blank or one of `ends` ends. `$name` and `-$name` are parameters.
+    /// Parses a number terminated by whitespace or one of `ends`. `$name` and `-$name` are
+    /// parameters.
     pub(super) fn number(&mut self, ends: &[u8]) -> Result<f64, QueryError> {
         let at = self.reader.at;
         let negative = self.reader.eat("-");
@@ -17,7 +18,7 @@ impl Parser<'_> {
             self.param()?
         } else {
             let text = self.reader.take_until(ends);
-            // A second sign would be one too many.
+            // Reject a second sign.
             if text.starts_with(b"-") || text.starts_with(b"+") {
                 Vec::new()
             } else {
@@ -33,20 +34,20 @@ impl Parser<'_> {
         }
     }
 
-    /// One end of a range: `5`, or `(5` for numbers up to 5 without 5 itself.
+    /// Parses a range bound: `5` is inclusive, `(5` exclusive.
     pub(super) fn bound(&mut self) -> Result<Bound, QueryError> {
         let inclusive = !self.reader.eat("(");
         Ok(Bound { value: self.number(b",]")?, inclusive })
     }
 }
 
-/// The number that this text is as a whole. Infinities are numbers, NaN is none.
+/// Parses a float, accepting infinities but not NaN.
 pub(super) fn parse_number(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()?;
     (!number.is_nan()).then_some(number)
 }
 
-/// The whole number that this text is.
+/// Parses an unsigned integer.
 pub(super) fn parse_count(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }

@@ -1,4 +1,5 @@
-//! A word of a query as the terms of an index. The grammar knows only ASCII, so `tea’s` and `東京` come here whole.
+//! Converts query words to index terms. The grammar splits only on ASCII, so `tea’s` and `東京`
+//! arrive unsplit.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +9,22 @@ use super::parser::{Parser, all_of, any_of};
 use super::schema::FieldKind;
 use crate::query::text::words::{TextVersion, inner_spans, is_syllable, normal_form};
 
-/// The way in which a word is looked for.
+/// How a word is matched.
 #[derive(Clone, Copy)]
 pub(super) enum Sought {
     Whole,
-    /// With a star at these ends.
+    /// With a leading or trailing `*`.
     Starred {
         before: bool,
         behind: bool,
     },
-    /// With so many changes at most.
+    /// Within this edit distance.
     Fuzzy(u8),
 }
 
 impl Parser<'_> {
-    /// The part that looks for all words in a written one. `None` if it has only stop words.
+    /// Tokenizes a query word and builds a node matching all its tokens. `None` if all are stop
+    /// words.
     pub(super) fn written_word(
         &mut self,
         written: &[u8],
@@ -40,7 +42,7 @@ impl Parser<'_> {
         {
             let span = run[0].start..run[run.len() - 1].end;
             let sought = match sought {
-                // A row of syllables is found anywhere in a longer one, so it needs no pattern.
+                // A CJK sequence already matches inside longer ones, so it needs no pattern.
                 _ if has_syllable(span.start) => Sought::Whole,
                 Sought::Starred { before, behind } => Sought::Starred {
                     before: before && span.start == 0,
@@ -56,7 +58,7 @@ impl Parser<'_> {
         Ok(all_of(parts, |kind| self.node(kind)))
     }
 
-    /// The part that looks for the words of a text, one behind the other.
+    /// Builds a node matching the words of `text` as a phrase.
     fn in_a_row(&self, text: &[u8]) -> Option<Node> {
         let mut words: Vec<_> = self.request.analysis.words(text).collect();
         Some(self.node(match words.len() {
@@ -82,7 +84,7 @@ impl Parser<'_> {
         Ok(Some(self.node(kind)))
     }
 
-    /// The part that looks for a word, widened by the word's synonyms.
+    /// Expands a word's node with its synonyms.
     fn with_synonyms(
         &mut self,
         written: &[u8],
@@ -95,7 +97,7 @@ impl Parser<'_> {
         let word = normal_form(written);
         let (mut parts, mut seen) = (Vec::from_iter(own), BTreeSet::from([&word[..]]));
         for synonym in synonyms.of(&word) {
-            // A long one may be many words.
+            // A long synonym may contain many words.
             (0..=synonym.len() / 16).try_for_each(|_| self.count_part())?;
             if seen.insert(synonym) {
                 parts.extend(self.in_a_row(synonym));
@@ -104,7 +106,7 @@ impl Parser<'_> {
         Ok(any_of(parts, |kind| self.node(kind)))
     }
 
-    /// Whether this word is looked for by its stem, too.
+    /// Whether this word is also matched by its stem.
     fn stems(&self, word: &[u8]) -> bool {
         let stemmed = |name: &Vec<u8>| {
             let field = self.request.schema.field(name);

@@ -1,4 +1,4 @@
-//! HIGHLIGHT and SUMMARIZE: a text with the words of a query marked, and cut down to the places around them.
+//! HIGHLIGHT and SUMMARIZE: marks matches in a text and extracts fragments around them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use super::language::Language;
 use super::terms::stem_term;
 use super::words::{TextVersion, spans, word_at};
 
-/// The marks before and behind a word that was looked for.
+/// The tags placed around a match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tags<'a> {
     pub(crate) open: &'a [u8],
@@ -18,21 +18,21 @@ pub(crate) struct Tags<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Summary<'a> {
     pub(crate) fragments: usize,
-    /// The words of each fragment.
+    /// Words per fragment.
     pub(crate) words: usize,
     /// Each fragment ends with this.
     pub(crate) separator: &'a [u8],
 }
 
-/// A text, and the places of its words.
+/// A tokenized text with its matches.
 pub(crate) struct Marked<'a> {
     text: &'a [u8],
-    /// Each word's bytes, and whether the query looks for it.
+    /// Each word's byte range and whether it matches.
     words: Vec<(Range<usize>, bool)>,
 }
 
 impl<'a> Marked<'a> {
-    /// Finds the words that stand for one of `terms`; by their stems too, if a language is given.
+    /// Finds the words that match `terms`, also by stem if a language is given.
     pub(crate) fn new(
         text: &'a [u8],
         terms: &BTreeSet<Vec<u8>>,
@@ -47,12 +47,13 @@ impl<'a> Marked<'a> {
         Marked { text, words: words.collect() }
     }
 
-    /// The most memory that the places of a text's words take. Each word has a byte, and one that separates it.
+    /// Returns an upper bound on the word list's size, assuming one byte and one separator per
+    /// word.
     pub(crate) fn most_memory_bytes(text: &[u8]) -> u64 {
         (text.len().div_ceil(2) * size_of::<(Range<usize>, bool)>()) as u64
     }
 
-    /// The most bytes that [`Marked::show`] makes of it.
+    /// Returns an upper bound on the output size of [`Marked::show`].
     pub(crate) fn most_bytes(&self, tags: Option<Tags<'_>>, summary: Option<Summary<'_>>) -> u64 {
         let beside = tags.map_or(0, |tags| tags.open.len() + tags.close.len())
             + summary.map_or(0, |summary| summary.separator.len());
@@ -84,7 +85,7 @@ impl<'a> Marked<'a> {
         out: &mut Vec<u8>,
     ) {
         let mut from = part.start;
-        // Syllables that stand side by side share their tags.
+        // Adjacent CJK characters share one pair of tags.
         for run in words.chunk_by(|one, next| one.1 == next.1 && one.0.end == next.0.start) {
             if let Some(Tags { open, close }) = tags.filter(|_| run[0].1) {
                 let word = run[0].0.start..run[run.len() - 1].0.end;
@@ -97,10 +98,11 @@ impl<'a> Marked<'a> {
         out.extend_from_slice(&self.text[from..part.end]);
     }
 
-    /// The words of the fragments with the most matches, in the order of the text; without any match its beginning.
+    /// Returns the word ranges of the fragments with the most matches, in text order, or the text's
+    /// start if none match.
     fn fragments(&self, summary: Summary<'_>) -> Vec<Range<usize>> {
         let (len, count) = (summary.words.clamp(1, self.words.len()), self.words.len());
-        // Matches that fit into one fragment: the first, the last, and how many they are.
+        // Groups of matches that fit in one fragment: first, last and count.
         let mut groups: Vec<(usize, usize, usize)> = Vec::new();
         for at in (0..count).filter(|at| self.words[*at].1) {
             match groups.last_mut() {

@@ -1,29 +1,28 @@
-//! Words that differ in a few characters.
+//! Fuzzy matching.
 
 use super::characters::{Character, characters};
 
-/// A word with all that are few changes away from it. A change puts a character in, takes one out
-/// or exchanges one.
+/// Matches words within a Levenshtein distance.
 #[derive(Clone, Debug)]
 pub(crate) struct Fuzzy {
     word: Vec<Character>,
     distance: usize,
-    /// The changes that lead from what was read of a text to each beginning of the word.
+    /// Edit distance from the text read so far to each prefix of the word.
     row: Vec<usize>,
 }
 
 impl Fuzzy {
-    /// Words at most `distance` changes away from `word`.
+    /// Creates a matcher for words within `distance` edits of `word`.
     pub(crate) fn new(word: &[u8], distance: u8) -> Self {
         Self { word: characters(word).collect(), distance: usize::from(distance), row: Vec::new() }
     }
 
-    /// Whether `text` is one of them.
+    /// Whether `text` is within the distance.
     pub(crate) fn matches(&mut self, text: &[u8]) -> bool {
         self.row.clear();
         self.row.extend(0..=self.word.len());
         for (read, character) in characters(text).enumerate() {
-            // Beginnings whose lengths differ by more than the distance need more changes than that.
+            // Only a band matters: the edit distance is at least the difference in length.
             let first = read.saturating_sub(self.distance);
             let mut diagonal = std::mem::replace(&mut self.row[first], read + 1);
             let mut least = read + 1;
@@ -33,7 +32,7 @@ impl Fuzzy {
                 self.row[at + 1] = exchanged.min(diagonal + 1).min(self.row[at] + 1);
                 least = least.min(self.row[at + 1]);
             }
-            // The changes never become fewer with what follows.
+            // The row minimum never decreases.
             if least > self.distance {
                 return false;
             }

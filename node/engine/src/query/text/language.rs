@@ -4,7 +4,7 @@ use snowball_stemmers_rs::{Algorithm, Stemmer};
 
 use super::words::TextVersion;
 
-/// The length of the shortest word that has a stem of its own.
+/// Shorter words are not stemmed.
 const MIN_STEMMED: usize = 4;
 
 /// A language whose words have stems.
@@ -49,7 +49,7 @@ const LANGUAGES: [(Language, &str, Algorithm); 30] = [
     (Language::Armenian, "armenian", Algorithm::Armenian),
     (Language::Basque, "basque", Algorithm::Basque),
     (Language::Catalan, "catalan", Algorithm::Catalan),
-    // Only the foreign words of a Chinese text have endings.
+    // Only foreign words in Chinese text are inflected.
     (Language::Chinese, "chinese", Algorithm::English),
     (Language::Danish, "danish", Algorithm::Danish),
     (Language::Dutch, "dutch", Algorithm::Dutch),
@@ -91,7 +91,7 @@ impl Language {
         LANGUAGES[self as usize].1
     }
 
-    /// The stem of a word that is in lower case; the word itself if it is short or has no other.
+    /// Stems a lowercase word. Short words are returned unchanged.
     pub(crate) fn stem(self, word: &[u8], version: TextVersion) -> Vec<u8> {
         let Ok(text) = std::str::from_utf8(word) else { return word.to_vec() };
         let len = if version == TextVersion::Ascii { text.chars().count() } else { text.len() };
@@ -99,7 +99,7 @@ impl Language {
             return word.to_vec();
         }
         let stem = Stemmer::create(LANGUAGES[self as usize].2).stem(text);
-        // A stem of nothing would make all such words equal.
+        // An empty stem would make all such words equal.
         if stem.is_empty() { word.to_vec() } else { stem.into_owned().into_bytes() }
     }
 }
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(Language::named(b"klingon"), None);
     }
 
-    /// Replicas keep stems, so that a new version of the stemmers must not change one unnoticed.
+    /// Stems are replicated state, so a stemmer upgrade must not change them unnoticed.
     #[test]
     fn stems_stay_what_they_are() {
         let rows = [

@@ -1,8 +1,8 @@
-//! The analysis of text for an index: words, stems, tags, and how terms are matched against patterns.
+//! Text analysis: tokenizing, stemming, tags and pattern matching.
 //!
-//! Whatever is here decides what replicas keep, so that none of it may change with the compiler or
-//! the machine: letters have their case from a table of our own, and the version of the
-//! stemmers is pinned. A change to either needs a new [`words::TextVersion`].
+//! This determines replicated index contents, so it must not vary by compiler or machine: case
+//! mapping uses a frozen table, and the stemmer version is pinned. Changing either requires a new
+//! [`words::TextVersion`].
 
 pub(crate) mod excerpt;
 pub(crate) mod fuzzy;

@@ -1,16 +1,17 @@
-//! The characters beyond ASCII that end a word.
+//! Non-ASCII word boundaries.
 //!
-//! Indexes depend on this table, so it is never changed. Blocks of symbols and of ideographs stand in it whole, with the
-//! places that Unicode has not filled yet.
+//! Indexes depend on this table, so it must never change. Symbol and ideograph blocks are included
+//! whole, with their unassigned code points.
 
-/// The part that a character has in words.
+/// A character's role in tokenization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It makes a word together with its neighbours.
+    /// Part of a word.
     Letter,
-    /// It stands between words.
+    /// Separates words.
     Separator,
-    /// It is a word by itself: Chinese and Japanese have no blanks, and Korean joins particles to its words.
+    /// A token by itself: Chinese and Japanese use no spaces, and Korean attaches particles to
+    /// words.
     Syllable,
 }
 
@@ -18,7 +19,7 @@ use Role::{Separator, Syllable};
 
 /// The first and the last character of each run, in order. All others are letters.
 const RUNS: &[(u32, u32, Role)] = &[
-    // Latin-1, but for its ordinals, its numbers, the soft hyphen and the micro sign.
+    // Latin-1, except its ordinals, its numbers, the soft hyphen and the micro sign.
     (0x80, 0xa9, Separator),
     (0xab, 0xac, Separator),
     (0xae, 0xb1, Separator),
@@ -78,7 +79,8 @@ const RUNS: &[(u32, u32, Role)] = &[
     (0xe0000, 0xe01ef, Separator),
 ];
 
-/// The role and the length of the character beyond ASCII that a text begins with. A byte that is no UTF-8 is a letter.
+/// Returns the role and length of the leading non-ASCII character. An invalid UTF-8 byte counts as
+/// a letter.
 pub(super) fn first_role(text: &[u8]) -> (Role, usize) {
     let chunk = text[..text.len().min(4)].utf8_chunks().next();
     let Some(first) = chunk.and_then(|chunk| chunk.valid().chars().next()) else {

@@ -1,20 +1,21 @@
-//! The stems of the words that a thread has met last. Stemming costs more than all else that is done with a word.
+//! A thread-local stem cache. Stemming dominates the cost of processing a word.
 
 use std::cell::RefCell;
 
 use super::language::Language;
 use super::words::TextVersion;
 
-/// The table has two to the power of this many words: half a megabyte.
+/// Log2 of the slot count; the cache takes half a megabyte.
 const BITS: u32 = 14;
-/// The longest word or stem in it.
+/// Maximum length of a cached word or stem.
 const WORD_BYTES: usize = 13;
 
 thread_local! {
     static STEMS: RefCell<Stems> = RefCell::new(Stems(vec![[0; 2]; 1 << BITS]));
 }
 
-/// Each place has a word with its length and rules, and its stem in the same form. No result depends on what is here.
+/// Each slot packs a word with its length, language and version, and likewise its stem. No result
+/// depends on the cache.
 pub(super) struct Stems(Vec<[u128; 2]>);
 
 impl Stems {

@@ -1,18 +1,18 @@
-//! Words too common to look for.
+//! Stop words.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use super::words::{head_of, normal_form};
 
-/// The stop words of an index that names none.
+/// The default stop words.
 pub(crate) const DEFAULT: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
     "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
     "they", "this", "to", "was", "will", "with",
 ];
 
-/// The same as numbers, which are compared sooner.
+/// The defaults packed into integers, for faster comparison.
 static HEADS: LazyLock<[u64; DEFAULT.len()]> =
     LazyLock::new(|| DEFAULT.map(|it| head_of(it.as_bytes())));
 
@@ -26,7 +26,7 @@ impl StopWords {
         Self(Some(words.into_iter().map(normal_form).collect()))
     }
 
-    /// Whether this word, which is in lower case, is one of them.
+    /// Whether this lowercase word is a stop word.
     pub(crate) fn contains(&self, word: &[u8]) -> bool {
         match &self.0 {
             Some(words) => words.contains(word),
@@ -38,7 +38,7 @@ impl StopWords {
         }
     }
 
-    /// The words that FT.CREATE named, in order; `None` stands for the default ones.
+    /// Returns the custom stop words, sorted, or `None` for the defaults.
     pub(crate) fn named(&self) -> Option<impl Iterator<Item = &[u8]>> {
         self.0.as_ref().map(|words| words.iter().map(Vec::as_slice))
     }

@@ -1,19 +1,19 @@
-//! The groups of synonyms of an index. Queries are widened by them, so no document is indexed again for a new one.
+//! Synonym groups. They are expanded at query time, so adding one needs no reindexing.
 //!
-//! They are part of the definition, which every search reads. So they lie in sorted lines that are searched in place:
-//! `t` term, tab, group; and `g` group, tab, term.
+//! They are part of the definition, which every search loads, so they are stored as sorted lines
+//! and searched in place: `t` term, tab, group; and `g` group, tab, term.
 
 use std::collections::BTreeSet;
 
 const BY_TERM: u8 = b't';
 const BY_GROUP: u8 = b'g';
 
-/// The lines.
+/// The encoded synonym lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Synonyms<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Synonyms<'a> {
-    /// The lines with more terms in a group. Neither has a control character.
+    /// Returns the lines with `terms` added to `group`. Neither may contain control characters.
     pub(crate) fn with(self, group: &[u8], terms: &[Vec<u8>]) -> Vec<u8> {
         let line =
             |kind, first: &[u8], second: &[u8]| [&[kind], first, b"\t", second, b"\n"].concat();
@@ -35,13 +35,14 @@ impl<'a> Synonyms<'a> {
         })
     }
 
-    /// The terms of all groups that have a word, as often as they stand there.
+    /// Returns the terms of all groups containing `word`, including duplicates.
     pub(crate) fn of(self, word: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let groups = self.behind([&[BY_TERM], word, b"\t"].concat());
         groups.flat_map(move |group| self.behind([&[BY_GROUP], group, b"\t"].concat()))
     }
 
-    /// A group, and its terms that `fewer` lacks. None if that lacks nothing, or has a pair of its own.
+    /// Returns a group followed by its terms that `fewer` lacks. None unless `fewer` is a strict
+    /// subset.
     pub(crate) fn beyond(self, fewer: Synonyms<'a>) -> Option<Vec<&'a [u8]>> {
         let [own, others]: [BTreeSet<_>; 2] = [self, fewer].map(|it| it.pairs().collect());
         let &(_, group) = own.difference(&others).next().filter(|_| own.is_superset(&others))?;
@@ -49,7 +50,7 @@ impl<'a> Synonyms<'a> {
         Some([group].into_iter().chain(terms).collect())
     }
 
-    /// The rest of each line that begins so.
+    /// Returns the remainder of each line that starts with `head`.
     fn behind(self, head: Vec<u8>) -> impl Iterator<Item = &'a [u8]> {
         let (lines, mut low, mut high) = (self.0, 0, self.0.len());
         while low < high {

@@ -2,7 +2,7 @@
 
 use super::case::lower_case;
 
-/// How a TAG field keeps its tags.
+/// How a TAG field splits and normalizes its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TagRules {
     /// The byte that separates the tags in a text; `None` makes each text one tag, as JSON has it by default.
@@ -12,12 +12,12 @@ pub(crate) struct TagRules {
 }
 
 impl TagRules {
-    /// The tags of a text in order, each without blanks around it. Empty ones are among them.
+    /// Splits a text into normalized tags, including empty ones.
     pub(crate) fn split(self, text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         text.split(move |&byte| Some(byte) == self.separator).map(move |tag| self.normal_form(tag))
     }
 
-    /// A tag as the field keeps it.
+    /// Trims a tag and normalizes its case.
     pub(crate) fn normal_form(self, tag: &[u8]) -> Vec<u8> {
         self.case(tag.trim_ascii())
     }

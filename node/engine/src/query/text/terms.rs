@@ -1,4 +1,4 @@
-//! The words of a document, as an index keeps them.
+//! Extracts index terms from text.
 
 use super::language::Language;
 use super::stems::Stems;
@@ -9,22 +9,23 @@ use super::words::{TextVersion, head_of, read_word_at, spans, word_at};
 /// characters separate words.
 pub(crate) const STEM_MARK: u8 = 1;
 
-/// How many positions lie between two texts of one field, as the strings of a JSON array are. So
-/// no phrase reaches from one into the next.
+/// Position gap between a field's values, such as a JSON array's strings, so that phrases do not
+/// span them.
 const GAP: u32 = 100;
 
-/// How text is taken apart: what an index says about its language.
+/// An index's text analysis settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Analysis {
     /// The language of the stems.
     pub(crate) language: Language,
-    /// The words that are not kept.
+    /// Words that are not indexed.
     pub(crate) stop_words: StopWords,
     pub(crate) version: TextVersion,
 }
 
 impl Analysis {
-    /// The words of a text as an index has them. Stop words take no position: a phrase is found with and without them.
+    /// Tokenizes and normalizes a text. Stop words take no position, so a phrase matches with or
+    /// without them.
     pub(crate) fn words(&self, text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         let words = spans(text, self.version).map(|span| word_at(text, span));
         words.filter(|word| !self.stop_words.contains(word))
@@ -34,22 +35,24 @@ impl Analysis {
 /// A term at a position.
 #[derive(Clone, Copy)]
 struct Occurrence {
-    /// The term's first bytes. No term has a zero, so the zeros behind a short one tell its length.
+    /// The term's first bytes, zero-padded. Terms contain no zeros, so the padding gives the
+    /// length.
     head: u64,
-    /// One more than the place of the rest of a long term.
+    /// Offset of a long term's suffix in `rests`, plus one.
     rest: u32,
     position: u32,
 }
 
-/// The terms of one field of a document: each word, and each stem (behind [`STEM_MARK`]) that differs from its word.
+/// The terms of one document field: each word, and each differing stem, prefixed with
+/// [`STEM_MARK`].
 #[derive(Clone, Default)]
 pub(crate) struct Terms {
     occurrences: Vec<Occurrence>,
-    /// The rests of long terms, each with a zero behind it.
+    /// The zero-terminated suffixes of long terms.
     rests: Vec<u8>,
     /// How many words there are, without stop words.
     pub(crate) len: u32,
-    /// The language of the document, where that names its own.
+    /// The document's own language, if it has one.
     pub(crate) language: Option<Language>,
     next: u32,
 }
@@ -97,7 +100,7 @@ impl Terms {
         self.occurrences.push(Occurrence { head: head_of(term), rest, position: self.next });
     }
 
-    /// Shows `visit` the terms in order, each with its ascending positions.
+    /// Visits the terms in order, each with its ascending positions.
     pub(crate) fn each(mut self, mut visit: impl FnMut(&[u8], &[u32])) {
         let rest = |it: &Occurrence| {
             let all = self.rests.get((it.rest as usize).wrapping_sub(1)..).unwrap_or_default();
@@ -127,7 +130,7 @@ impl Terms {
     }
 }
 
-/// The term under which an index keeps the words with this stem.
+/// Returns the index term for a stem.
 pub(crate) fn stem_term(stem: &[u8]) -> Vec<u8> {
     [&[STEM_MARK], stem].concat()
 }

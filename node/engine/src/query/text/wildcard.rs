@@ -1,13 +1,14 @@
-//! Patterns with `?` for one character and `*` for any number of them.
+//! Wildcard patterns: `?` matches one character, `*` any number.
 //!
-//! A text is read once. For each length of the pattern's beginnings one bit says whether that beginning fits what was
-//! read, and a character moves 64 of these bits at a time (the shift-and method of Baeza-Yates and Gonnet).
+//! Matching is single-pass, with the shift-and algorithm of Baeza-Yates and Gonnet: one bit per
+//! pattern prefix tracks whether it matches the input so far, and each character updates 64 bits at
+//! a time.
 
 use std::collections::BTreeMap;
 
 use super::characters::{Character, characters};
 
-/// One place of a pattern.
+/// One pattern element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Symbol {
     Is(Character),
@@ -15,25 +16,24 @@ enum Symbol {
     Any,
 }
 
-/// A pattern that whole words and tags are held against. A backslash makes `?`, `*` and itself
-/// ordinary characters.
+/// A pattern matched against whole words and tags. A backslash escapes `?`, `*` and itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Pattern {
     places: Vec<Symbol>,
-    /// The characters that a match has at least: one for each place but the stars.
+    /// Minimum match length: the number of non-star symbols.
     len: usize,
-    /// Made for the first text that is long enough, so the texts bound its size.
+    /// Built lazily for the first long enough text, so that the input bounds its size.
     masks: Option<Masks>,
 }
 
-/// Sets of states. In state `n` the first `n` places that are no stars have their characters.
+/// State bit sets. In state `n`, the first `n` non-star symbols have matched.
 #[derive(Clone, Debug)]
 struct Masks {
     /// The states that each character of the pattern leads into.
     named: BTreeMap<Character, Vec<u64>>,
     /// The states that any other character leads into.
     others: Vec<u64>,
-    /// The states behind which a star stands. No character ends them.
+    /// States followed by a star, which stay active on any character.
     starred: Vec<u64>,
     /// The states that the text has reached.
     reached: Vec<u64>,
@@ -79,7 +79,7 @@ impl Pattern {
         while let Some(character) = characters.next() {
             places.push(match character {
                 Character::Letter('?') => Symbol::One,
-                // A second star says nothing new, and would only cost time.
+                // Consecutive stars are redundant.
                 Character::Letter('*') if places.last() == Some(&Symbol::Any) => continue,
                 Character::Letter('*') => Symbol::Any,
                 Character::Letter('\\') => {
@@ -94,7 +94,7 @@ impl Pattern {
         Self { places, len, masks: None }
     }
 
-    /// The prefix of every match. An ordered index has to go through only the terms that begin with it.
+    /// Returns the literal prefix of every match, which bounds the term range to scan.
     pub(crate) fn beginning(&self) -> Vec<u8> {
         let mut beginning = Vec::new();
         for place in &self.places {
@@ -109,12 +109,12 @@ impl Pattern {
         beginning
     }
 
-    /// The most words of 64 bits that one character of a text moves.
+    /// Returns the number of 64-bit words updated per character of `text`.
     pub(crate) fn width(&self, text: &[u8]) -> u64 {
         if text.len() < self.len { 0 } else { self.len as u64 / 64 + 1 }
     }
 
-    /// Whether the whole of `text` fits.
+    /// Whether the whole of `text` matches.
     pub(crate) fn matches(&mut self, text: &[u8]) -> bool {
         if text.len() < self.len {
             return false;

@@ -1,25 +1,25 @@
-//! How text becomes words.
+//! The tokenizer.
 //!
-//! Blanks, control characters and punctuation separate words; the underscore does not. A backslash
-//! takes punctuation or a blank into the word: `hello\-world` is one word. Before anything else a
-//! backslash is an ordinary character. Documents and queries follow the same rules.
+//! Whitespace, control characters and punctuation separate words; the underscore does not. A
+//! backslash escapes punctuation or whitespace: `hello\-world` is one word. Elsewhere a backslash
+//! is an ordinary character. Documents and queries follow the same rules.
 
 use std::ops::Range;
 
 use super::case::lower_case;
 use super::scripts::{Role, first_role};
 
-/// The rules by which an index reads text. It keeps them for life, and their number is stored.
+/// The tokenizer version. It is fixed for an index's lifetime, and its number is persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum TextVersion {
     /// Only ASCII separates words, and a word needs four characters for a stem.
     Ascii = 1,
-    /// The table of [`scripts`](super::scripts) counts, too, and four bytes are enough for a stem.
+    /// Also splits by the [`scripts`](super::scripts) table, and stems words of four bytes or more.
     #[default]
     Unicode = 2,
 }
 
-/// The longest word in bytes. Of a longer one only the beginning counts, here and in queries.
+/// Longer words are truncated, both when indexing and in queries.
 pub(crate) const MAX_WORD: usize = 255;
 
 /// Whether this byte separates words.
@@ -27,7 +27,7 @@ pub(crate) fn is_separator(byte: u8) -> bool {
     byte.is_ascii_control() || byte == b' ' || is_punctuation(byte)
 }
 
-/// Whether a backslash before this byte takes it into the word.
+/// Whether a backslash can escape this byte.
 pub(crate) fn is_escapable(byte: u8) -> bool {
     byte == b'\\' || byte == b'_' || is_punctuation(byte) || byte.is_ascii_whitespace()
 }
@@ -36,7 +36,7 @@ fn is_punctuation(byte: u8) -> bool {
     byte.is_ascii_punctuation() && byte != b'_' && byte != b'\\'
 }
 
-/// The places of a text's words.
+/// Returns the byte ranges of a text's words.
 pub(crate) fn spans(text: &[u8], version: TextVersion) -> impl Iterator<Item = Range<usize>> {
     split(text, move |rest| match *rest {
         [b'\\', next, ..] if is_escapable(next) => (Role::Letter, 2),
@@ -46,7 +46,7 @@ pub(crate) fn spans(text: &[u8], version: TextVersion) -> impl Iterator<Item = R
     })
 }
 
-/// The same inside a word that [`take_word`] has read, where no ASCII separates any more.
+/// Splits a word from [`take_word`] at non-ASCII boundaries only.
 pub(crate) fn inner_spans(word: &[u8]) -> impl Iterator<Item = Range<usize>> {
     split(word, first_role)
 }
@@ -78,13 +78,13 @@ pub(crate) fn is_syllable(word: &[u8]) -> bool {
     first_role(word).0 == Role::Syllable
 }
 
-/// The word at one of the [`spans`] of a text, as indexes have it.
+/// Returns the normalized word at one of a text's [`spans`].
 pub(crate) fn word_at(text: &[u8], span: Range<usize>) -> Vec<u8> {
     let written = &text[span];
     if written.contains(&b'\\') { normal_form(&take_word(written).0) } else { normal_form(written) }
 }
 
-/// The same into a buffer, which spares most words an allocation.
+/// Like [`word_at`], but reuses a buffer, which avoids an allocation for most words.
 #[inline]
 pub(crate) fn read_word_at(text: &[u8], span: Range<usize>, word: &mut Vec<u8>) {
     let mut is_plain = span.len() <= MAX_WORD;
@@ -98,8 +98,8 @@ pub(crate) fn read_word_at(text: &[u8], span: Range<usize>, word: &mut Vec<u8>) 
     }
 }
 
-/// The word at the beginning of `text`, and how many bytes it takes there. None if the text begins
-/// with a separator: then both are empty.
+/// Returns the unescaped leading word and the bytes consumed. Empty if `text` starts with a
+/// separator.
 pub(crate) fn take_word(text: &[u8]) -> (Vec<u8>, usize) {
     let mut word = Vec::new();
     let mut at = 0;
@@ -119,7 +119,7 @@ pub(crate) fn take_word(text: &[u8]) -> (Vec<u8>, usize) {
     (word, at)
 }
 
-/// The first bytes of a word as a number. Two that differ stand in the order of their words.
+/// Packs a word's first bytes into an order-preserving integer.
 #[inline]
 pub(crate) fn head_of(word: &[u8]) -> u64 {
     match word.first_chunk() {
@@ -128,11 +128,11 @@ pub(crate) fn head_of(word: &[u8]) -> u64 {
     }
 }
 
-/// A word as indexes have it: in lower case, and no longer than [`MAX_WORD`].
+/// Lowercases a word and truncates it to [`MAX_WORD`].
 pub(crate) fn normal_form(word: &[u8]) -> Vec<u8> {
     let mut word = lower_case(word);
     if word.len() > MAX_WORD {
-        // A cut never leaves a part of a character behind.
+        // Truncate at a character boundary.
         let begins = |at: &usize| word[*at] & 0b1100_0000 != 0b1000_0000;
         let end = (MAX_WORD - 3..=MAX_WORD).rev().find(begins).unwrap_or(MAX_WORD);
         word.truncate(end);

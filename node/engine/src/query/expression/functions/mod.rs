@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use super::tree::Expression;
 use super::value::Value;
 
-/// A function of its arguments alone.
+/// A pure function.
 #[derive(Debug)]
 pub(crate) struct Function {
     pub(super) name: &'static str,
@@ -18,21 +18,21 @@ pub(crate) struct Function {
     arguments: RangeInclusive<usize>,
     /// Computes its value. The number of the arguments was checked.
     pub(super) call: fn(&[&Value]) -> Value,
-    /// Tells what that will cost, and allocates nothing.
+    /// Returns a call's cost without allocating.
     pub(super) cost: fn(&[&Value]) -> Cost,
 }
 
-/// The most that a call takes, beside reading its arguments once.
+/// An upper bound on a call's cost, beyond reading its arguments once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
-    /// The memory of its value.
+    /// Size of the result.
     pub(super) bytes: u64,
     /// Small steps, as the budget counts them.
     pub(super) steps: u64,
 }
 
 impl Function {
-    /// A function that makes a text or a list, or goes through one byte by byte, has to state its cost.
+    /// Sets the cost. Required for functions that build or scan a string or list.
     const fn costing(mut self, cost: fn(&[&Value]) -> Cost) -> Function {
         self.cost = cost;
         self
@@ -84,7 +84,7 @@ static FUNCTIONS: [Function; 33] = [
     function("geodistance", 2..=4, places::distance),
 ];
 
-/// The call of a function, whose name is in lower case, or why there can be none.
+/// Builds a call from a lowercase function name, checking its arity.
 pub(super) fn call(name: &str, arguments: Vec<Expression>) -> Result<Expression, String> {
     let count = arguments.len();
     if name == "case" {

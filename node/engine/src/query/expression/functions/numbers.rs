@@ -1,8 +1,8 @@
-//! Functions of numbers.
+//! Numeric functions.
 
 use super::Value;
 
-/// A function of one number. A text that is no number makes it NaN.
+/// Applies a unary function. A non-numeric string yields NaN.
 pub(super) fn of_one(values: &[&Value], compute: fn(f64) -> f64) -> Value {
     match values[0] {
         Value::Null | Value::List(_) => Value::Null,

@@ -1,4 +1,4 @@
-//! Functions of places.
+//! Geo functions.
 
 use super::Value;
 use crate::values::geo::Position;
@@ -12,7 +12,7 @@ pub(super) fn distance(values: &[&Value]) -> Value {
     }
 }
 
-/// Takes a place from the beginning of the arguments.
+/// Consumes a point from the front of the arguments.
 fn place(rest: &mut &[&Value]) -> Option<Position> {
     let (longitude, latitude) = match rest {
         [Value::Text(text), behind @ ..] if text.contains(&b',') => {

@@ -1,14 +1,14 @@
-//! Functions of texts. Lengths and places count bytes, as in RediSearch. For what is no text they
-//! have no value.
+//! String functions. Lengths and offsets are in bytes, as in RediSearch. Non-string input yields
+//! null.
 
 use super::super::VALUE_BYTES;
 use super::{Cost, Value};
 use crate::query::text::case::lower_case;
 
-/// Bytes that a loop goes through in one small step.
+/// Bytes scanned per budget step.
 const BYTES_A_STEP: u64 = 4;
 
-/// Another case of a letter has at most three times its bytes.
+/// Case conversion at most triples a letter's length.
 pub(super) fn cost_of_case(values: &[&Value]) -> Cost {
     match values[0] {
         Value::Text(text) if text.is_ascii() => Cost { bytes: text.len() as u64, steps: 0 },
@@ -44,8 +44,8 @@ pub(super) fn strlen(values: &[&Value]) -> Value {
     }
 }
 
-/// `substr(text, offset, count)`. A negative offset counts from the end. A negative count leaves
-/// out so many bytes at the end.
+/// `substr(text, offset, count)`. A negative offset counts from the end. A negative count drops
+/// that many trailing bytes.
 pub(super) fn substr(values: &[&Value]) -> Value {
     part_of(values).map_or(Value::Null, |part| Value::Text(part.to_vec()))
 }
@@ -74,8 +74,8 @@ pub(super) fn startswith(values: &[&Value]) -> Value {
     }
 }
 
-/// How often the second text occurs in the first. An empty one stands before, between and behind
-/// all bytes.
+/// Counts occurrences of the second string in the first. An empty one matches at every byte
+/// boundary.
 pub(super) fn contains(values: &[&Value]) -> Value {
     let [Value::Text(text), Value::Text(part)] = values else { return Value::Null };
     if part.is_empty() {
@@ -84,7 +84,7 @@ pub(super) fn contains(values: &[&Value]) -> Value {
     Value::Number(memchr::memmem::find_iter(text, part).count() as f64)
 }
 
-/// Each match begins the search anew.
+/// Each match restarts the search.
 pub(super) fn cost_of_contains(values: &[&Value]) -> Cost {
     Cost { bytes: 0, steps: values[0].bytes() / values[1].bytes().max(BYTES_A_STEP) }
 }
@@ -146,7 +146,7 @@ fn parts_of<'v>(values: &[&'v Value]) -> Option<impl Iterator<Item = &'v [u8]> +
     Some(parts.filter(|part| !part.is_empty()))
 }
 
-/// For each byte, whether it is among these.
+/// Builds a byte membership table.
 fn set_of(bytes: &[u8]) -> [bool; 256] {
     let mut set = [false; 256];
     bytes.iter().for_each(|byte| set[usize::from(*byte)] = true);

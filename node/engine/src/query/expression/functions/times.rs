@@ -1,15 +1,15 @@
-//! Functions of times: seconds since 1970, in UTC.
+//! Time functions, on Unix seconds in UTC.
 
 use super::super::calendar::{Moment, format, parse};
 use super::{Cost, Value};
 
-/// How `timefmt` prints a time unless told otherwise.
+/// The default format of `timefmt`.
 const USUAL: &[u8] = b"%FT%TZ";
-/// The most that one byte of a pattern comes to: `%c` is two bytes, and has seven fields.
+/// Maximum output per pattern byte: `%c` is two bytes and expands to seven fields.
 const BYTES_A_PATTERN_BYTE: u64 = 16;
 const STEPS_A_PATTERN_BYTE: u64 = 16;
 
-/// A function of a moment. Before 1970 it has no value.
+/// Applies a function to a timestamp. Times before 1970 yield null.
 pub(super) fn of_moment(values: &[&Value], compute: impl FnOnce(Moment) -> i64) -> Value {
     match values[0].number().and_then(Moment::at).filter(|_| values[0].number() >= Some(0.0)) {
         Some(moment) => Value::Number(compute(moment) as f64),

@@ -1,4 +1,4 @@
-//! The meaning of queries in each dialect, as RediSearch's documentation tells it.
+//! Query semantics in each dialect, as documented by RediSearch.
 
 use super::super::Dialect::{One, Two};
 use super::*;
@@ -63,7 +63,7 @@ fn signs_and_words_bind_as_the_dialect_says() {
     }
 }
 
-/// Holds the trees of queries in dialect 2 against what they should be.
+/// Asserts the parse trees of dialect 2 queries.
 fn check(rows: &[(&str, &str)]) {
     let wrong: Vec<_> = (rows.iter())
         .map(|(query, wanted)| (query, wanted, tree(Two, query)))
@@ -72,7 +72,7 @@ fn check(rows: &[(&str, &str)]) {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Writes the words behind a `1` out as the words and stems that they stand for.
+/// Expands each word prefixed with `1` into the union of the word and its stem.
 fn expand(tree: &str) -> String {
     let expanded = tree.split(' ').map(|part| match part.strip_prefix('1') {
         Some("goodbye") => "UNION { goodbye +goodby(expanded) goodby(expanded) }".to_owned(),

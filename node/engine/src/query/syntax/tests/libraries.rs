@@ -32,7 +32,7 @@ fn filters_have_the_tree_that_their_writers_expect() {
     let both = Node::new(Kind::And(vec![tag("thread_id", "t1"), tag("source", "loop")]));
     assert_eq!(filter.kind, Kind::And(vec![both, step]));
 
-    // `AND` is no operator, and `a` a stop word: what stays is the tag.
+    // `AND` and `a` are stop words, so only the tag remains.
     let history = read(Two, "@content:(a) AND @session_id:{s}").unwrap().root;
     assert_eq!(history, tag("session_id", "s"));
 

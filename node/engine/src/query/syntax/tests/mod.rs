@@ -35,8 +35,9 @@ impl Fields {
         self
     }
 
-    /// The index that most tests ask: `t` and `body` are text, `plain` is text without stems, `tag`,
-    /// `n`, `g` and `v` hold what their names say. `full` and `all` index what is empty or missing.
+    /// The default test schema: `t` and `body` are text, `plain` is unstemmed text, and `tag`, `n`,
+    /// `g` and `v` are tag, numeric, geo and vector fields. `full` and `all` index empty and
+    /// missing values.
     fn usual() -> Self {
         let tags =
             |case_sensitive| FieldKind::Tag(TagRules { separator: Some(b','), case_sensitive });
@@ -59,12 +60,13 @@ impl Fields {
     }
 }
 
-/// Reads a query to the usual index. The parameters `vector`, `r`, `k`, `word` and `id` are given.
+/// Parses a query against the default schema, with the parameters `vector`, `r`, `k`, `word`, `id`
+/// and `km`.
 fn read(dialect: Dialect, text: &str) -> Result<Query, String> {
     read_with(&Fields::usual(), dialect, text)
 }
 
-/// The same for an index with these fields.
+/// Parses a query against the given schema.
 fn read_with(fields: &Fields, dialect: Dialect, text: &str) -> Result<Query, String> {
     let params = [
         ("vector", "blob"),

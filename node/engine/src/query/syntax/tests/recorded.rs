@@ -1,8 +1,8 @@
-//! RediSearch's recorded replies: each query is read, held against the documents one by one, and
-//! must find those that RediSearch found.
+//! Parses each recorded query, matches it against every document, and compares with RediSearch's
+//! reply.
 //!
-//! The replies lie beside the repository, in `shared/search`; its README describes them. Where they
-//! are missing, the test is ignored.
+//! The recordings are in `shared/search`, next to the repository, and described by its README. The
+//! test is ignored without them.
 
 use serde_json::Value;
 
@@ -101,7 +101,7 @@ fn define(words: &[&str]) -> Fields {
     fields
 }
 
-/// Whether a document matches, found out in the plainest way.
+/// Naive reference matcher.
 fn matches(node: &Node, document: &Document, fields: &Fields) -> bool {
     let texts = || {
         let here = |name: &Vec<u8>| node.fields.as_ref().is_none_or(|fields| fields.contains(name));
@@ -196,8 +196,8 @@ fn queries_find_what_redisearch_found() {
             }
         };
         read += 1;
-        // Replies of FT.AGGREGATE have no keys, and which documents have wrong values is no
-        // question of the query.
+        // FT.AGGREGATE replies have no keys, and rejecting invalid documents is not the parser's
+        // job.
         let set = line["on"][0].as_str().unwrap();
         if refused
             || found.knn.is_some()

@@ -1,5 +1,4 @@
-//! Queries that are refused: the error names the place and what to do. And queries that only look
-//! like some: reading them never panics.
+//! Invalid queries: errors give the position and a remedy, and arbitrary input never panics.
 
 use super::super::Dialect::{One, Two};
 use super::*;
@@ -155,7 +154,7 @@ fn no_text_makes_the_parser_panic() {
         let part = |_| parts[draws.below(parts.len() as u64) as usize];
         let text: String = (0..count).map(part).collect();
         for dialect in [One, Two] {
-            // A query that was understood can be printed, and says the same when it is read again.
+            // A valid query can be printed and parses deterministically.
             if let Ok(query) = read(dialect, &text) {
                 assert!(!explain(&query).is_empty());
                 assert_eq!(read(dialect, &text), Ok(query));
