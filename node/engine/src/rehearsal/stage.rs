@@ -101,7 +101,7 @@ pub trait Stage {
     fn log(&mut self, who: Option<&[u8]>, level: i64, text: &[u8]);
 }
 
-/// An engine on trial, held from a script's first command to its last: nothing ends the script.
+/// A speculating engine, held for the whole script, which is never interrupted.
 impl Stage for &mut Engine {
     fn execute(
         &mut self,
@@ -169,14 +169,14 @@ impl Stage for &mut Engine {
     fn log(&mut self, _who: Option<&[u8]>, _level: i64, _text: &[u8]) {}
 }
 
-/// What a machine asks while it runs one script.
+/// The host that the Lua machine calls during one script.
 pub(super) struct Asked<'s> {
     stage: &'s mut dyn Stage,
     rehearsal: &'s mut Rehearsal,
     calls: Calls<'s>,
-    /// Until when, by the stage's time, the code of a library may run that is being loaded.
+    /// Time limit for loading a library, on the environment's clock.
     loads_until: Option<Duration>,
-    /// What kept a command from being executed: the script is ended, and nothing of it is of use.
+    /// An error that aborts the script and invalidates its results.
     pub(super) fatal: Option<Fatal>,
 }
 
@@ -192,12 +192,12 @@ impl<'s> Asked<'s> {
         Asked { stage, rehearsal, calls, loads_until: None, fatal: None }
     }
 
-    /// Has `note` called with each command by which the script is about to read.
+    /// Sets the callback to run before each of the script's reads.
     pub(super) fn note_reads(&mut self, note: Option<NoteRead<'s>>) {
         self.calls.note_read = note;
     }
 
-    /// Lets it ask for so long, which is the code of a library.
+    /// Sets the timeout for loading a library.
     pub(super) fn within(self, longest: Duration) -> Asked<'s> {
         Asked { loads_until: Some(self.stage.elapsed().saturating_add(longest)), ..self }
     }
@@ -235,7 +235,7 @@ impl Host for Asked<'_> {
     fn log(&mut self, level: i64, text: &[u8]) {
         let (db, mut who) = (self.calls.db, self.calls.user.clone());
         if database::tenant(db.0).is_some() {
-            // The next check ends a script that was cut off here.
+            // If this exceeds the limit, the next check aborts the script.
             let _ = fuel::catch(|| {
                 self.stage.look(&mut |view| who = name_of(&view, db).unwrap_or_default())
             });

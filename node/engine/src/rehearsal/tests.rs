@@ -7,7 +7,7 @@ use crate::base::version::ENGINE_VERSION;
 use crate::commands::test::Bench;
 use crate::entry::transaction::encode_exec;
 
-/// Executes commands on a branch and takes it back; what they answered, and what was recorded.
+/// Dry-runs commands and returns their replies and the recorded operations.
 fn rehearse(bench: &mut Bench, at: At, commands: &[&str]) -> (Vec<String>, Vec<u8>) {
     bench.engine.begin_trial(false);
     let mut rehearsal = Rehearsal::new(at, ENGINE_VERSION);
@@ -57,7 +57,7 @@ fn only_what_changes_something_is_recorded() {
     let (replies, ops) = rehearse(&mut bench, at, &commands);
     assert_eq!(replies[0], "$1\r\nv\r\n");
     assert_eq!(replies[4], "$1\r\n1\r\n", "it sees what it wrote");
-    // Whoever meets a key that has expired deletes it. Of databases nobody says whether they changed.
+    // A write deletes an expired key on access. SWAPDB does not count its changes.
     use CommandId::{Del, Set, SwapDb};
     assert_eq!(recorded(&ops), [Set, Del, SwapDb]);
     bench.check(&[("GET l", "$-1"), ("DBSIZE", ":1")]);
@@ -78,7 +78,7 @@ fn what_is_drawn_at_random_is_drawn_again() {
     );
     for seed in 0..20 {
         let at = At { now_ms: bench.now_ms(), seed };
-        // What changes nothing draws nothing, and neither do reads.
+        // No-ops and reads consume no seed.
         let commands =
             ["SPOP s", "SPOP nosuch", "SRANDMEMBER s", "SPOP s", "SET k v NX GET", "SPOP s"];
         let (replies, ops) = rehearse(&mut bench, at, &commands);
@@ -140,7 +140,7 @@ fn before_the_switch_a_write_without_room_spoils_its_trial() {
 #[test]
 fn no_two_scripts_are_told_the_same_time() {
     let mut scripts = Scripts::new(1 << 20);
-    // The clock goes on, stands still, has a new millisecond before the log, and is set back.
+    // The clock advances, stalls, enters a new millisecond ahead of the log, and is set back.
     let clock = [(5000, 20), (5000, 21), (5000, 21), (5000, 1003), (5001, 1004), (1000, 5)];
     let told = clock.map(|(now_ms, clock_us)| scripts.moment_us(now_ms, clock_us));
     assert_eq!(told, [5_000_020, 5_000_021, 5_000_022, 5_000_023, 5_001_004, 1_000_005]);
@@ -161,7 +161,7 @@ fn a_trial_is_not_final_if_a_replay_would_leave_something_else() {
         ("ZADD z 2 a", true),
         ("SET k w NX", true),
         ("SWAPDB 1 2", false),
-        // It changes no member, and the set gets another encoding.
+        // This changes no member, but re-encodes the set.
         (&format!("ZADD z XX{absent}"), false),
     ] {
         let mut bench = Bench::new();

@@ -1,8 +1,9 @@
-//! The room that operations take of the pool and of the memory limits, told roughly by their lengths and their
+//! Estimates operations' use of the pool and the memory limits from their lengths and
 //! [effort](crate::room::effort).
 //!
-//! An estimate can only admit a write. A write whose estimate does not fit is executed on trial, and goes by what that
-//! takes. An estimate that is too low costs some of the pool's [spare room](Spare), or makes the pool longer for a while.
+//! An estimate can only admit a write. If it does not fit, speculative execution measures the
+//! actual use. An underestimate consumes some of the pool's [reserve](Spare) or temporarily grows
+//! the pool.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,43 +26,44 @@ use crate::keyspace::{names, tenants};
 use crate::room::effort::{is_wide_with, paths, renames};
 use crate::values::string;
 
-/// The copies on the way to a key or a member, among those of many. The mean is below half of this.
+/// Copy-on-write bytes for the path to one of many keys or members. The mean is below half of this.
 const WAY_TO_KEY_BYTES: u64 = 2 << 10;
-/// All ways to keys together: the tables of slots, and each key's share of the tries and of an expiry tree.
+/// Bounds on all paths combined: the slot tables, and each key's share of the tries and the expiry
+/// tree.
 const TABLES_BYTES: u64 = 512 << 10;
 const TRIE_SHARE_BYTES: u64 = 32;
 const LISTED_SHARE_BYTES: u64 = 80;
-/// The copies at one place of a value.
+/// Copy-on-write bytes for one edit within a value.
 const PLACE_BYTES: u64 = 16 << 10;
 /// The overhead of a key, a member or an element.
 const BESIDE_BYTES: u64 = 96;
-/// A packed collection that comes into trees, or a sketch that becomes dense.
+/// Growth from converting a packed collection to a tree, or a sparse HyperLogLog to dense.
 const UNPACKED_BYTES: u64 = 12 << 10;
-/// A value that is made of others, or of JSON's text, may count as so many times their bytes.
+/// Expansion factor for a value computed from other values or parsed from JSON text.
 const MADE_TIMES: u64 = 4;
-/// The copies for scattered elements, and the postings of words, come to so many times their bytes.
+/// Expansion factor for copies of scattered elements and for term postings.
 const SCATTERED_TIMES: u64 = 16;
-/// The chunks that an index copies for words: one for every four bytes.
+/// Index bytes copied per byte of text: one chunk for every four bytes.
 const WORDS_COPIED_TIMES: u64 = 512;
-/// So few words of a key fit into any margin, so nobody looks whether its index has them already.
+/// This much text fits in any margin, so it is not checked for being indexed already.
 const UNSEEN_WORDS_BYTES: u64 = 2 << 10;
-/// Copies up to so many bytes are not worth a trial.
+/// Copies up to this size do not justify speculative execution.
 const SLIGHT_BYTES: u64 = 256 << 10;
 
-/// That of some operations. The sums saturate.
+/// The estimated space use of some operations. Sums saturate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Estimate {
     /// The blocks that their arguments are written to.
     own: Demand,
-    /// Content that they ask for, ...
+    /// Content that they are known to add.
     pub asked_bytes: u64,
-    /// ... and what may come on top.
+    /// Further content that they may add.
     doubted_bytes: u64,
     keys: u64,
     /// Copies inside of values, and of indexes.
     copied_bytes: u64,
     index_copied_bytes: u64,
-    /// The bytes that a key may hold by now, unseen in the data.
+    /// Bytes that earlier, unapplied operations may have added to a key.
     unseen_bytes: u64,
 }
 
@@ -70,12 +72,12 @@ fn add(sum: &mut u64, more: u64) {
 }
 
 impl Estimate {
-    /// For operations behind others that are not applied yet, and add so much.
+    /// Starts an estimate after unapplied operations that add `unseen_bytes`.
     pub fn behind(unseen_bytes: u64) -> Estimate {
         Estimate { unseen_bytes, ..Estimate::default() }
     }
 
-    /// For deleting so many keys.
+    /// Returns the estimate for deleting `keys` keys.
     pub fn of_deletes(keys: u64) -> Estimate {
         Estimate { keys, ..Estimate::default() }
     }
@@ -90,9 +92,9 @@ impl Estimate {
         self.index_copied_bytes > 0
     }
 
-    /// The room that they may take of the pool. No block is copied twice.
+    /// Returns the pool space that they may need. No block is copied twice.
     pub fn demand(&self, store: &Store) -> Demand {
-        // The first keys copy the tables of slots and the upper nodes for all.
+        // The first keys copy the slot tables and upper nodes that later keys share.
         let ways_bytes = self.keys * WAY_TO_KEY_BYTES / 2;
         let mut copies = [
             ways_bytes + ways_bytes.min(4 * TABLES_BYTES),
@@ -114,7 +116,8 @@ impl Estimate {
         store.demand_with_kept(if bytes == 0 { self.own } else { self.own.and(rest) })
     }
 
-    /// The part of that which is worth waiting and evicting for: their own bytes, and a few copies.
+    /// Returns the demand worth waiting and evicting for: the operations' own bytes plus a few
+    /// copies.
     pub fn least_demand(&self, store: &Store) -> Demand {
         let mut demand = self.demand(store);
         demand.bytes = demand.bytes.min(self.own.bytes.saturating_add(SLIGHT_BYTES));
@@ -128,7 +131,7 @@ impl Estimate {
 
     /// Adds a command or a transaction.
     pub fn add(&mut self, engine: &Engine, op: &OpRef<'_>) {
-        // The operations of a request share a receipt.
+        // A request's operations share one dedup record.
         self.keys += u64::from(op.once().is_some_and(|once| once.step == 0 && once.part <= 1));
         self.keys += u64::from(op.fence().is_some());
         if op.command != CommandId::InternalExec {
@@ -153,7 +156,7 @@ impl Estimate {
                 self.keys += keys;
                 self.write(engine, op, keys);
             }
-            // Many victims are neighbours, and share their ways.
+            // Victims are often adjacent and share their paths.
             Evicted => self.keys += 4 + args / 4,
             Deleted | Indexed => self.keys += args.saturating_sub(1),
             DeletedIf | Tables => self.keys += 4,
@@ -193,7 +196,8 @@ impl Estimate {
         if matches!(op.command, CommandId::DbBranch | CommandId::DbRollback | CommandId::DbAdopt)
             && matches!(limit_of(&view, db), Ok(Some(_)))
         {
-            // No trial follows a fork, and later commands may copy any relative's keys.
+            // Nothing after a fork can run speculatively, and later commands may copy any family
+            // member's keys.
             let sizes = view.family(db).into_iter().flatten().map(|(db, _)| view.whole_bytes(db));
             self.unseen_bytes = sizes.fold(self.unseen_bytes, u64::max);
         }
@@ -220,7 +224,7 @@ impl Estimate {
         if indexes.is_empty() {
             return;
         }
-        // A change of the branch may bring a key into an index with all that the origin has there.
+        // A change in the branch may cause the origin's whole value to be indexed.
         let bytes = bytes.saturating_add(engine.bytes_merged_into(op).unwrap_or_default());
         for index in indexes.values() {
             let words = index.words_bytes(bytes, None);
@@ -232,7 +236,7 @@ impl Estimate {
         }
     }
 
-    /// Adds the arguments of a command, which come to so many keys or elements.
+    /// Adds a command's arguments, which form `count` keys or elements.
     fn write(&mut self, engine: &Engine, op: &OpRef<'_>, count: u64) {
         let is_adopted = op.command.spec().space.adopts_values();
         let staged_bytes = engine.staged_bytes(op);
@@ -248,7 +252,7 @@ impl Estimate {
         add(&mut self.unseen_bytes, bytes);
     }
 
-    /// Adds a command that changes a value, or makes one of more than its arguments.
+    /// Adds a command that edits a value or builds one from more than its arguments.
     fn edit(&mut self, engine: &Engine, op: &OpRef<'_>) {
         use Space::*;
         let (spec, argv, unseen_bytes) = (op.command.spec(), op.argv(), self.unseen_bytes);
@@ -261,7 +265,8 @@ impl Estimate {
         let held = || engine.bytes_of_keys(op).saturating_add(unseen_bytes);
         let scattered = || engine.effort_beyond(op).saturating_mul(SCATTERED_TIMES);
         let (doubted_bytes, copied_bytes) = match spec.space {
-            // A name lies twice, and a number may be longer than its text. The rare split is left to the spare room.
+            // Names are stored twice, and a number may be larger than its text. The reserve covers
+            // the rare split.
             _ if spec.value_type == ValueType::VectorSet => {
                 (2 * own_bytes + UNPACKED_BYTES, 2 * PLACE_BYTES)
             }
@@ -287,7 +292,7 @@ impl Estimate {
                 self.unseen_bytes = bytes;
                 (bytes, bytes / 4)
             }
-            // A definition is written anew as a whole, and has each synonym twice with its group.
+            // The definition is rewritten whole, and stores each synonym and its group twice.
             Definition if matches!(op.command, CommandId::FtAlter | CommandId::FtSynUpdate) => {
                 let (view, db) = (engine.store.view(), Db(op.db));
                 let name = catalogue::resolve(&view, db, &argv[1]).unwrap_or_default();
@@ -317,7 +322,7 @@ impl Estimate {
                 } else {
                     8
                 };
-                // JSON.MSET writes a document whole that it names twice.
+                // JSON.MSET rewrites the whole document if it names a key twice.
                 let most =
                     if op.command == CommandId::JsonMSet { u64::MAX } else { places * PLACE_BYTES };
                 (MADE_TIMES * own_bytes + UNPACKED_BYTES, held().min(most))
@@ -351,7 +356,7 @@ impl Estimate {
         add(&mut self.copied_bytes, copied_bytes.saturating_add(PLACE_BYTES));
     }
 
-    /// Adds what the indexes of a command's keys take.
+    /// Adds the index maintenance for a command's keys.
     fn index(&mut self, engine: &Engine, op: &OpRef<'_>) {
         use Space::*;
         let (spec, argv, view) = (op.command.spec(), op.argv(), engine.store.view());
@@ -422,7 +427,7 @@ impl Estimate {
     }
 }
 
-/// Whether an operation is a SORT that stores what other keys hold.
+/// Whether an operation is a SORT with GET and STORE.
 fn fetches(op: &OpRef<'_>) -> bool {
     let has = |option: &[u8]| op.argv().iter().any(|word| word.eq_ignore_ascii_case(option));
     op.command == CommandId::Sort && has(b"GET") && has(b"STORE")
@@ -435,12 +440,12 @@ fn index_bytes(store: &Store) -> u64 {
 }
 
 impl Engine {
-    /// The content of all indexes.
+    /// Returns the total size of all indexes.
     pub fn index_bytes(&self) -> u64 {
         index_bytes(&self.store)
     }
 
-    /// That of operations on the data as they are.
+    /// Estimates operations against the current data.
     pub fn estimate(&self, ops: Ops<'_>) -> Estimate {
         let mut estimate = Estimate::default();
         estimate.add_all(self, ops);
@@ -448,12 +453,13 @@ impl Engine {
     }
 }
 
-/// More than the estimate of any operations of `bytes` encoded bytes, unless one [is wide](crate::is_wide) or indexed.
+/// Returns an upper bound on the estimate of `ops` operations of `bytes` encoded bytes, unless one
+/// is indexed or [amplifying](crate::is_wide).
 pub fn demand_at_most(bytes: u64, ops: u64) -> Demand {
     Demand::of_any_size(bytes * (WAY_TO_KEY_BYTES / 4) + ops * 4 * PLACE_BYTES)
 }
 
-/// The room that must be left when an operation has been applied. One that frees may have all there is.
+/// Returns the reserve that must remain after a command. Commands that free space may use it all.
 pub fn spare_behind(command: CommandId) -> Spare {
     use Space::*;
     let spec = command.spec();

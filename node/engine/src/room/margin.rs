@@ -1,5 +1,6 @@
-//! Whether a leader may propose transactions and indexed writes without a trial. A replica runs them to their end, so
-//! the leader has to know that they stay within the margin of their limits.
+//! Decides whether transactions and indexed writes can be proposed without speculative execution.
+//! Replicas run them to completion, so the leader must know that they stay within their limits'
+//! margins.
 
 use cairn_protocol::command::spec::Space;
 use cairn_protocol::command::{AnsweredBy, CommandId};
@@ -10,29 +11,29 @@ use crate::entry::engine::Engine;
 use crate::keyspace::admission::{Adds, Gauge};
 use crate::room::estimate::Estimate;
 
-/// The verdict on operations before they are executed.
+/// A prediction of whether operations fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forecast {
     /// They stay within the margins.
     Fits,
-    /// Only a trial can tell.
+    /// Only speculative execution can tell.
     Unknown,
-    /// The operations ask for too much.
+    /// The operations exceed a margin.
     Overshoots,
 }
 
-/// A leader's knowledge beside the data.
+/// The leader's knowledge of pending work.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outlook {
-    /// The estimate of their one operation, where it was made ahead.
+    /// A precomputed estimate, if there is a single operation.
     pub known: Option<Estimate>,
-    /// The bytes that others may add before them, ...
+    /// Content that earlier pending operations may add.
     pub coming_bytes: u64,
-    /// ... the room that they may take of the pool, which alone counts what their indexes add, ...
+    /// Pool space that those may need. Only this includes their index growth.
     pub demand_bytes: u64,
-    /// ... and what the shard gives up before them.
+    /// Content that the shard frees first.
     pub going_bytes: u64,
-    /// Keys are evicted behind them.
+    /// Eviction follows the operations.
     pub evicts_behind: bool,
 }
 
@@ -69,7 +70,7 @@ impl Engine {
         forecast
     }
 
-    /// Holds a command or a transaction against each limit that it writes under.
+    /// Checks a command or transaction against each limit that applies to it.
     fn judge(
         &self,
         op: &OpRef<'_>,
@@ -78,7 +79,7 @@ impl Engine {
         outlook: &Outlook,
     ) -> Forecast {
         let under = |gauge: Gauge, staged_bytes: u64, going_bytes| {
-            // A write that begins below a limit may add a margin, wherever it begins.
+            // Any write that starts below a limit may add one margin.
             let fits = |bytes: u64| {
                 let bytes = bytes.saturating_add(staged_bytes);
                 bytes <= gauge.margin_bytes
@@ -92,7 +93,7 @@ impl Engine {
         };
         let mut forecast = shard.map_or(Forecast::Fits, |it| under(it, 0, outlook.going_bytes));
         let (mut last_db, mut defines, mut staged_bytes) = (None, false, 0);
-        // Keys that come from another shard were admitted by their family there.
+        // Migrated keys already passed their family's quota on the source shard.
         for part in writes_of(op).take_while(|part| !begins_put(op, part)) {
             let (spec, db) = (part.command.spec(), Db(part.db));
             let brings_indexes = spec.space == Space::Definition
@@ -103,10 +104,10 @@ impl Engine {
                 // The estimate has not seen the new index.
                 forecast = forecast.max(Forecast::Unknown);
             }
-            // A family does not count a long argument yet.
+            // Staged arguments are not yet charged to the family.
             staged_bytes += self.staged_bytes(&part);
             let db = Adds::of(spec, db, part.argv()).to_family.unwrap_or(db);
-            // Damage is told by the command itself.
+            // The command reports any corruption.
             if (last_db.replace(db) != Some(db) || part.has_staged())
                 && let Ok(Some(family)) = Gauge::of_family(&self.store, db)
             {
@@ -117,8 +118,9 @@ impl Engine {
     }
 }
 
-/// Whether a trial tells what operations do. Some change what the engine keeps beside the pool, which it could not take
-/// back. It leaves out those that [fork](forks), so no write may follow one that changes what clients see.
+/// Whether speculative execution predicts these operations. It cannot undo changes to engine state
+/// outside the pool. It also skips [forks], so no write may follow a fork that changes visible
+/// data.
 pub fn can_be_tried(ops: Ops<'_>) -> bool {
     use CommandId::{DbSnapshot, SnapshotCreate, SnapshotDrop};
     let mut is_astray = false;
@@ -131,12 +133,13 @@ pub fn can_be_tried(ops: Ops<'_>) -> bool {
     })
 }
 
-/// Whether `part` says that its transaction brings keys from another shard.
+/// Whether `part` marks its transaction as an import from another shard.
 fn begins_put(op: &OpRef<'_>, part: &OpRef<'_>) -> bool {
     op.command == CommandId::InternalExec && part.command == CommandId::InternalUnits
 }
 
-/// Whether a command makes, drops or goes back to a snapshot or a branch. A trial cannot, so it refuses the command.
+/// Whether a command creates, drops or restores a snapshot or branch. Speculative execution rejects
+/// these.
 #[inline]
 pub fn forks(command: CommandId) -> bool {
     use CommandId::*;
@@ -152,7 +155,7 @@ pub fn forks(command: CommandId) -> bool {
     )
 }
 
-/// Whether a command may give a database other indexes, or more fields in one.
+/// Whether a command may add indexes or index fields to a database.
 #[inline]
 pub fn redefines(command: CommandId) -> bool {
     use CommandId::*;

@@ -1,4 +1,4 @@
-//! A leader's checks before it proposes: the room and the time that operations take, and which keys to evict.
+//! The leader's checks before proposing: space and time estimates, and the choice of keys to evict.
 
 pub(crate) mod effort;
 pub(crate) mod estimate;

@@ -8,7 +8,7 @@ use crate::keyspace::admission::MARGIN_PART;
 const LIMIT_BYTES: u64 = 1 << 20;
 const MARGIN_BYTES: u64 = LIMIT_BYTES / MARGIN_PART;
 
-/// One for each kind of limit, with room for about `left_bytes` below it.
+/// Returns a fixture for each kind of limit, with about `left_bytes` of headroom.
 fn benches(new: fn() -> Bench, left_bytes: u64) -> [Bench; 2] {
     let (mut shard, mut family) = (new(), new());
     shard.internal(|out| encode_memory(out, LIMIT_BYTES));
@@ -35,7 +35,7 @@ fn say(bench: &mut Bench, command: &str) -> String {
     String::from_utf8_lossy(&bench.run_line(command)).into_owned()
 }
 
-/// The first word of each line that a transaction is answered.
+/// Runs a transaction and returns the first word of each reply line.
 fn exec(bench: &mut Bench, encode: fn(&mut Vec<u8>, &[u8]), commands: &[&str]) -> String {
     let mut body = Vec::new();
     for command in commands {
@@ -104,7 +104,7 @@ fn a_transaction_is_judged_once_when_it_begins() {
         assert_eq!(exec(&mut bench, encode_exec, &commands), "*4 $1 b +OK +OK :1");
         let commands = ["RPOP jobs", "LLEN jobs", "LPUSH taken a"];
         assert_eq!(exec(&mut bench, encode_exec, &commands), "*3 -OOM :1 -OOM");
-        // What a script wrote has been judged by its leader.
+        // A script's writes were already admitted by the leader.
         let admitted = |out: &mut Vec<u8>, body: &[u8]| encode_rehearsed(out, body, true, None);
         assert_eq!(exec(&mut bench, admitted, &commands), "*3 $1 a :0 :2");
         assert_eq!(exec(&mut bench, encode_exec, &["DEL a", "DEL b"]), "*2 :1 :1");

@@ -1,6 +1,7 @@
-//! What a leader finds out on trial: whether a transaction or a script is admitted, and how far it overshoots.
+//! Speculative execution on the leader, to find whether a transaction or script is admitted and how
+//! far it overshoots.
 //!
-//! The leader takes the trial back if it has to refuse. Nothing here is applied by a replica.
+//! On rejection the leader rolls it back. Replicas never apply any of this.
 
 use std::collections::BTreeMap;
 
@@ -17,19 +18,19 @@ use crate::entry::engine::Engine;
 use crate::entry::transaction::Transaction;
 use crate::keyspace::admission::{Adds, Gauge, Verdict};
 
-/// A limit that stands in the way of a write.
+/// A memory limit that blocks a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// What the client is told.
+    /// The error for the client.
     pub refusal: WireError,
-    /// There would be room if the shard evicted keys.
+    /// Evicting keys from the shard would resolve it.
     pub yields_to_eviction: bool,
-    /// The trial has writes that must not last: it is to be taken back, and the whole refused.
+    /// Partial writes were made: roll back and reject the whole operation.
     pub spoils_trial: bool,
 }
 
 impl Shortage {
-    /// The one that the reply of a write tells of, if it does.
+    /// Extracts a shortage from a write's reply.
     pub(crate) fn in_reply(engine: &Engine, reply: &[u8]) -> Option<Shortage> {
         let cause = Cause::of_reply(reply).filter(|cause| cause.lacks_room())?;
         let text = String::from_utf8_lossy(&reply[1..]).trim_end().to_owned();
@@ -41,7 +42,7 @@ impl Shortage {
     }
 }
 
-/// The limits that a transaction or a script has written under, as they stood when it began.
+/// The initial state of the limits that a transaction or script has written under.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     shard: Option<Gauge>,
@@ -58,7 +59,7 @@ impl Baseline {
         if self.shard.is_none() {
             self.shard = engine.room.gauge(store);
         }
-        // Keys that come from another shard were admitted by their family there.
+        // Migrated keys already passed their family's quota on the source shard.
         if engine.puts.is_some() {
             return Ok(());
         }
@@ -72,7 +73,7 @@ impl Baseline {
         Ok(())
     }
 
-    /// The first of these limits that was full. They have been [noted](Self::note).
+    /// Returns the first of these limits that was full. They must have been [captured](Self::note).
     pub(crate) fn full(&self, adds: Adds) -> Option<Shortage> {
         let family = adds.to_family.and_then(|db| self.families.get(&db.family()));
         let shard = self.shard.as_ref().filter(|_| adds.to_shard);
@@ -83,12 +84,12 @@ impl Baseline {
         })
     }
 
-    /// The first limit that has been overshot by more than its margin.
+    /// Returns the first limit exceeded by more than its margin.
     ///
-    /// Deadlines and deliveries take room too, and are never refused alone. So without a command that adds data the
-    /// content may grow by a margin, wherever it stands.
+    /// TTLs and deliveries use space too, but are never rejected on their own. So if no command
+    /// adds data, usage may always grow by one margin.
     pub(crate) fn overshot(&self, store: &Store) -> Result<Option<Shortage>, StoreError> {
-        // Families come first: no other database loses a key for what they refuse.
+        // Check families first, so that no other database is evicted for a write they reject.
         Baseline::first(self.families.values().chain(&self.shard), store, |before, grown_bytes| {
             let free_bytes = if self.has_added { 0 } else { before.margin_bytes };
             grown_bytes > free_bytes && !before.takes(grown_bytes, 0)
@@ -128,14 +129,14 @@ impl Baseline {
 }
 
 impl Engine {
-    /// Executes a command or a transaction without scripts in the trial that is under way; returns the limit that
-    /// stands in its way, if one does.
+    /// Speculatively executes a command or a transaction without scripts. Returns the limit that
+    /// blocks it, if any.
     ///
     /// # Errors
     /// As [`Engine::apply`].
     pub fn try_out(&mut self, op: &OpRef<'_>, at: &At) -> Result<Option<Shortage>, Fatal> {
         let Some(once) = op.once() else { return self.try_first(op, at) };
-        // The trial may have another attempt at the same operation, so it keeps receipts too.
+        // A retry of this operation may run in the same speculation, so deduplicate here too.
         let mut shortage = None;
         self.once((op, once), at, (&mut Writer::suppressed(), None), |engine, w| {
             if op.command == CommandId::InternalRecall {
@@ -161,7 +162,7 @@ impl Engine {
         shortage
     }
 
-    /// `refuses_whole`: where one of the writes is refused, none has changed anything.
+    /// `refuses_whole` means that a rejection leaves no partial writes.
     fn try_writes<'o>(
         &mut self,
         ops: impl Iterator<Item = (OpRef<'o>, At)>,
@@ -181,12 +182,12 @@ impl Engine {
                 continue;
             }
             let (db, adds) = (Db(op.db), Adds::of(op.command.spec(), Db(op.db), op.argv()));
-            // A slice of an index has its own bounds. Its trial only tells whether the pool has room.
+            // Index backfill has its own bounds; this only checks that the pool has space.
             if op.command != CommandId::InternalIndex {
                 baseline.note(self, db, adds).map_err(damage)?;
             }
             if let Some(shard) = baseline.shard.as_mut().filter(|_| op.has_staged()) {
-                // Its long arguments are part of what it adds.
+                // Staged arguments count as part of its growth.
                 shard.held_bytes = shard.held_bytes.saturating_sub(self.staged_bytes(&op));
             }
             self.apply(&op, &at, &mut Writer::new(&mut reply, Proto::Resp2))?;

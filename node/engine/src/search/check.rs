@@ -1,4 +1,4 @@
-//! Holds each index against its keys: in every database, branch and snapshot of a pool.
+//! Verifies each index against its keys, in every database, branch and snapshot of a pool.
 
 use std::collections::BTreeMap;
 
@@ -22,17 +22,17 @@ const SHOWN_BYTES: usize = 100;
 /// The findings of [`check_indexes`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IndexReport {
-    /// The indexes that were looked at. Each snapshot and branch has its own.
+    /// Number of indexes checked, counting each snapshot's and branch's separately.
     pub indexes: u64,
     /// A sentence for each index that is wrong: where it is, what is wrong, and what to do.
     pub wrong: Vec<String>,
 }
 
-/// Computes what each index should hold from its keys, and compares. An index that is still being filled may lack the
-/// keys that it has not come to. Reads all keys of the databases that have indexes.
+/// Recomputes each index from its keys and compares. A backfilling index may lack the keys beyond
+/// its cursor. Reads all keys of the databases that have indexes.
 ///
 /// # Errors
-/// [`cairn_store::StoreError::Corrupt`] when something on the way is not what it should be.
+/// [`cairn_store::StoreError::Corrupt`] if the pool is corrupt.
 pub fn check_indexes(store: &Store) -> Result<IndexReport> {
     let mut snapshots = Vec::new();
     for snapshot in store.snapshots()? {
@@ -49,17 +49,17 @@ pub fn check_indexes(store: &Store) -> Result<IndexReport> {
 #[derive(Default)]
 struct Check<'a> {
     report: IndexReport,
-    /// Databases whose indexes are right, by the place of their first index in the pool. A snapshot in which nothing
-    /// differs from one of them is not read again.
+    /// Verified databases, by the pool offset of their first index. An identical snapshot is not
+    /// checked again.
     right: BTreeMap<u64, (View<'a>, Db)>,
 }
 
 impl<'a> Check<'a> {
-    /// All databases of the live data, or of a snapshot of everything.
+    /// Checks all databases of the live data or of a full snapshot.
     fn root(&mut self, view: View<'a>, snapshot: Option<&[u8]>) -> Result<()> {
         Db::classic().try_for_each(|db| self.database(view, db, snapshot))?;
         view.databases(0, &mut |db, view| {
-            // No client searches a base, or could mend its indexes.
+            // Clients can neither search a merge base nor repair its indexes.
             if db.is_in_table() && view.role(db)? != Some(Role::Base) {
                 self.database(*view, db, snapshot)?;
             }
@@ -144,7 +144,7 @@ impl Keys {
     }
 }
 
-/// An index, and what the keys so far account for.
+/// An index and the totals expected from the keys checked so far.
 struct Tally<'a> {
     tree: Tree<'a>,
     lists: Lists,
@@ -185,7 +185,8 @@ impl<'a> Tally<'a> {
             self.state.is_filling() && position(view, index.db, key) >= self.state.cursor,
         );
         let Some(number) = number_of(&self.tree, key)? else {
-            // A key with a value of the wrong type is no document. A large one may have met a memory limit.
+            // A key with a mistyped value is not indexed, and a large one may have hit a memory
+            // limit.
             let most_bytes = if self.state.failures > 0 { TAKEN_BYTES } else { u64::MAX };
             let mut change = Change::default();
             let is_taken = |(at, values)| {
@@ -217,7 +218,7 @@ impl<'a> Tally<'a> {
         let len: u64 = fields.iter().map(|postings| u64::from(postings.len)).sum();
         self.documents += 1;
         self.words += len;
-        // Its key leads to its number, and its number to its key.
+        // The key-to-ID and ID-to-key mappings.
         self.elements += 2;
         // Huge weights overflow the count of a document's words.
         let mut has_all = u64::from(words) == len || len > i32::MAX as u64;
@@ -245,7 +246,7 @@ impl<'a> Tally<'a> {
         Ok(has_all)
     }
 
-    /// The fault that all keys together show.
+    /// Describes any inconsistency, once all keys are checked.
     fn fault(&self) -> Result<Option<String>> {
         let Tally { tree, state, missing, differing, .. } = self;
         let notes = tree.names_before(&[ERROR + 1])? - tree.names_before(&[ERROR])?;
@@ -309,7 +310,7 @@ fn finding(
     ))
 }
 
-/// A word as redis-cli reads it.
+/// Quotes an argument for redis-cli.
 fn quoted(word: &[u8]) -> String {
     let escaped = word.escape_ascii().to_string();
     match word.is_empty() || word.contains(&b' ') || escaped.len() > word.len() {

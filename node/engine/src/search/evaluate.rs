@@ -1,7 +1,7 @@
-//! Which documents match a query.
+//! Query evaluation.
 //!
-//! Each part of a query becomes the set of its documents. Of parts that must all match the one with the fewest is looked
-//! up first; where the others have many, only the documents that are left are asked for them.
+//! Each query node evaluates to a document set. An intersection starts with its most selective
+//! child, and probes the remaining documents individually where other children have many matches.
 
 mod expand;
 mod nearest;
@@ -36,21 +36,21 @@ use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
 use crate::query::text::terms::stem_term;
 use crate::values::geo::{Area, Position, Shape};
 
-/// Reading a field of a key costs as much as going through so many elements.
+/// Cost of reading a key's field, in elements.
 pub(crate) const FIELD_WORK: u64 = 32;
-/// Looking for a document in an index costs as much as going through so many elements.
+/// Cost of looking up a document in an index, in elements.
 pub(crate) const LOOK_UP: u64 = 16;
-/// Counting the names between two others costs as much as going through so many elements.
+/// Cost of counting a name range, in elements.
 const COUNT_WORK: u64 = 8;
 
-/// A query that is being answered.
+/// The state of one query's evaluation.
 pub(crate) struct Evaluation<'a> {
     pub(crate) view: View<'a>,
     pub(crate) db: Db,
     pub(crate) tree: Tree<'a>,
     pub(crate) lists: Lists,
     known_blocks: BTreeMap<Vec<u8>, Blocks<'a>>,
-    /// The documents that have a term, for terms that stand in several fields.
+    /// Cached document frequencies of terms that occur in several fields.
     pub(super) known_counts: BTreeMap<Vec<u8>, u64>,
     pub(crate) definition: &'a Definition,
     pub(super) expired: ExpiredFields,
@@ -63,7 +63,7 @@ pub(crate) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    /// For one command that reads.
+    /// Starts an evaluation for a read command.
     pub(crate) fn new(
         cx: &ReadContext<'a>,
         definition: &'a Definition,
@@ -85,7 +85,7 @@ impl<'a> Evaluation<'a> {
         })
     }
 
-    /// Counts elements that are looked at.
+    /// Charges for visited elements.
     #[inline]
     pub(crate) fn charge(&mut self, elements: u64) -> Outcome {
         self.budget.charge(elements)
@@ -98,7 +98,8 @@ impl<'a> Evaluation<'a> {
         Ok(self.view.get(self.db, &self.view.key(key))?.map(|record| (key, record)))
     }
 
-    /// Names the distances that a part of a query may yield: a shard without a match has to know them too.
+    /// Registers the distance names that a node may yield, which even a shard without matches must
+    /// know.
     pub(crate) fn name_distances(&mut self, node: &Node) -> Outcome {
         match &node.kind {
             Kind::VectorRange { distance_as: Some(name), .. } => {
@@ -123,9 +124,9 @@ impl<'a> Evaluation<'a> {
         self.distances[at].1.extend(found.iter().map(|near| (near.number, near.distance)));
     }
 
-    /// Those of the documents that a part of a query matches; the cheapest way depends on how many they are.
+    /// Intersects `found` with a node's matches, choosing the method by cardinality.
     pub(crate) fn narrow(&mut self, found: &RoaringBitmap, part: &Node) -> Outcome<RoaringBitmap> {
-        // A look at one document costs as much as so many postings.
+        // Cost of probing one document, in postings.
         let postings = LOOK_UP * if self.lists.are_packed() { 2 * POSTINGS_AN_ELEMENT } else { 1 };
         match &part.kind {
             _ if found.is_empty() => Ok(RoaringBitmap::new()),
@@ -152,7 +153,7 @@ impl<'a> Evaluation<'a> {
         Ok(found.iter().map(|near| near.number).collect())
     }
 
-    /// The documents that a part of a query matches.
+    /// Returns the documents that a node matches.
     pub(crate) fn matches(&mut self, node: &Node) -> Outcome<RoaringBitmap> {
         match &node.kind {
             Kind::All | Kind::Optional(_) => self.all(),
@@ -209,12 +210,12 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// A field that a query names, if the index has one of this kind: whoever asks for another finds nothing.
+    /// Returns the named field if it has this type. Other fields match nothing.
     pub(crate) fn field(&self, name: &[u8], kind: &str) -> Option<(usize, &Field)> {
         self.definition.field(name).filter(|(_, field)| field.kind.name() == kind)
     }
 
-    /// Shows `visit` the facts about each document.
+    /// Visits each document's metadata.
     pub(crate) fn each_document(
         &mut self,
         documents: u64,
@@ -236,7 +237,7 @@ impl<'a> Evaluation<'a> {
         Ok(found)
     }
 
-    /// The documents of the lists whose names begin so.
+    /// Returns the documents of all lists with this name prefix.
     pub(super) fn below(&mut self, prefix: &[u8]) -> Outcome<RoaringBitmap> {
         self.between([prefix, &behind(prefix)], &|_| true)
     }
@@ -262,7 +263,7 @@ impl<'a> Evaluation<'a> {
         Ok(found.finish())
     }
 
-    /// Whether the documents have the numbers from 1 to the last one that was given.
+    /// Whether all document IDs from 1 to the last assigned are in use.
     fn has_no_gaps(&self, state: State) -> Outcome<bool> {
         let before = |number| self.tree.names_before(&with_number(vec![DOCUMENT], number));
         Ok(state.documents == state.last
@@ -270,7 +271,7 @@ impl<'a> Evaluation<'a> {
             && before(state.last as Number + 1)? - before(1)? == state.documents)
     }
 
-    /// The numbers of the text fields that a part looks at; `None` for all.
+    /// Returns the numbers of the text fields that a node searches; `None` for all.
     pub(crate) fn fields_of(&self, node: &Node) -> Option<Vec<u8>> {
         let names = node.fields.as_ref()?;
         let fields = names.iter().filter_map(|name| self.field(name, "TEXT"));
@@ -300,7 +301,7 @@ impl<'a> Evaluation<'a> {
         Ok(found)
     }
 
-    /// The names between which the lists of a range of numbers stand.
+    /// Returns the list name range for a numeric range.
     fn range(&self, field: &[u8], min: Bound, max: Bound) -> Option<[Vec<u8>; 2]> {
         let (at, _) = self.field(field, "NUMERIC")?;
         let first = ordered_bits(min.value).checked_add(u64::from(!min.inclusive))?;
@@ -353,7 +354,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// About how many documents a part matches at the most, told without going through them.
+    /// Cheaply estimates an upper bound on a node's matches.
     fn most(&mut self, node: &Node) -> Outcome<u64> {
         self.charge(match &node.kind {
             Kind::Tags { values, .. } => values.len() as u64 * COUNT_WORK,
@@ -407,7 +408,7 @@ impl<'a> Evaluation<'a> {
     }
 }
 
-/// A word as the terms under which documents have it.
+/// Returns the index terms that a word matches.
 pub(crate) fn terms_of(word: &[u8], stem: Option<&[u8]>) -> Vec<Vec<u8>> {
     let mut terms = vec![word.to_vec()];
     if let Some(stem) = stem {
@@ -419,7 +420,7 @@ pub(crate) fn terms_of(word: &[u8], stem: Option<&[u8]>) -> Vec<Vec<u8>> {
     terms
 }
 
-/// The name of the list of one number, and the first name behind that of another.
+/// Returns the half-open name range of the lists for `first..=last`.
 fn names_between(prefix: [u8; 2], first: u64, last: u64) -> [Vec<u8>; 2] {
     let [from, last] = [first, last].map(|bits| [&prefix[..], &bits.to_be_bytes()].concat());
     [from, behind(&last)]

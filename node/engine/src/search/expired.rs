@@ -39,7 +39,7 @@ impl ExpiredFields {
         self.exist
     }
 
-    /// An empty set of matches.
+    /// Returns an empty match set.
     pub(super) fn hits<'a>(&self) -> Hits<'a> {
         if self.exist { Hits::ByField(BTreeMap::new()) } else { Hits::All(Union::default()) }
     }
@@ -50,7 +50,7 @@ fn are_more_than(view: &View<'_>, db: Db, count: u64, now_ms: u64) -> Outcome<bo
     Ok(view.deadline_of_fields(db, count)?.is_some_and(|first| first.ms() <= now_ms))
 }
 
-/// The postings that match. They are kept apart by field only if some may have expired.
+/// Matching postings, grouped by field only if some may have expired.
 pub(super) enum Hits<'a> {
     All(Union<'a>),
     ByField(BTreeMap<u8, Union<'a>>),
@@ -81,7 +81,7 @@ impl Evaluation<'_> {
         Ok(all)
     }
 
-    /// Those of the documents in which a field has expired.
+    /// Returns the documents in `among` in which `field` has expired.
     pub(super) fn expired_in(
         &mut self,
         field: u8,
@@ -103,7 +103,7 @@ impl Evaluation<'_> {
             return Ok(false);
         };
         let Some((_, record)) = self.key_of(number)? else { return Ok(false) };
-        // At the time 0 all stored fields are shown.
+        // A view at time 0 includes expired fields.
         let Some(hash) = self.view.at(0).tree(&record).filter(|it| it.has_deadlines()) else {
             return Ok(false);
         };
@@ -111,8 +111,8 @@ impl Evaluation<'_> {
         Ok(deadline_ms.is_some_and(|ms| ms <= self.expired.now_ms))
     }
 
-    /// Those of the documents that may have expired fields. It takes the shorter way: through them, or through the
-    /// hashes that have such fields.
+    /// Returns the documents in `among` that may have expired fields: all of them, unless listing
+    /// the affected hashes is cheaper.
     pub(super) fn suspects(&mut self, among: &RoaringBitmap) -> Outcome<RoaringBitmap> {
         let (view, db, now_ms) = (self.view, self.db, self.expired.now_ms);
         if !self.expired.exist {

@@ -1,6 +1,5 @@
-//! Documents that an index still has, and that clients must not see: keys whose time has passed and that the leader has
-//! not deleted yet, hashes that have lost their place in the index with an expired field, and keys on their way to
-//! another shard.
+//! Indexed documents that clients must not see: expired keys not yet deleted, hashes that no longer
+//! qualify because a field expired, and migrating keys.
 
 use roaring::RoaringBitmap;
 
@@ -9,14 +8,14 @@ use crate::base::failure::Outcome;
 use crate::index::elements::number_of;
 use crate::keyspace::ReadContext;
 
-/// Keys that are looked for in the index because their time has passed. If there are more, each document is looked up
-/// at its key.
+/// Maximum expired keys looked up in the index. Beyond this, each document's key is checked
+/// instead.
 const PASSED_MAX: u64 = 1000;
-/// So few documents are looked up at their keys sooner than keys on their way are counted.
+/// Below this many documents, checking their keys is faster than counting migrating keys.
 const FEW: u64 = 500;
 
 impl Evaluation<'_> {
-    /// The documents that are gone, of those that were found or, without any, of all.
+    /// Returns the invisible documents among `found`, or among all if it is None.
     pub(crate) fn gone(
         &mut self,
         cx: &ReadContext<'_>,
@@ -37,7 +36,7 @@ impl Evaluation<'_> {
         Ok(gone)
     }
 
-    /// Those of them whose keys have expired or belong to another shard.
+    /// Returns the documents whose keys have expired or belong to another shard.
     fn hidden(
         &mut self,
         cx: &ReadContext<'_>,

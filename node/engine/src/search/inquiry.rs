@@ -1,8 +1,8 @@
-//! A request as a node asks it of the shards: [`Inquiry::words`] is sent to each, and their replies go to
-//! [`Inquiry::take`], until that has the answer.
+//! Scatter-gather search. A node sends [`Inquiry::words`] to each shard and passes the replies to
+//! [`Inquiry::take`] until that yields the result.
 //!
-//! Each shard says for which keys it has answered. So a reply is made only if every key was answered for once, however
-//! keys move between shards meanwhile.
+//! Each shard reports which units it covered. A reply is produced only if every unit was covered
+//! exactly once, even during migration.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, TABLE};
@@ -19,7 +19,7 @@ use crate::keyspace::ReadContext;
 use crate::keyspace::units::{are_all, own_units};
 use crate::query::budget::Budget;
 
-/// A client's request, and what is known of its answer so far.
+/// A client's request and its state between rounds.
 #[derive(Debug)]
 pub struct Inquiry {
     command: CommandId,
@@ -28,13 +28,13 @@ pub struct Inquiry {
     question: Question,
 }
 
-/// The state of an inquiry after a round of replies.
+/// The outcome of a round of replies.
 #[derive(Debug)]
 pub enum Progress {
-    /// The shards are to be asked again at once.
+    /// Query the shards again immediately.
     Again,
-    /// Keys or definitions are on their way: the shards are to be asked again in a moment. The error is for a client
-    /// that has waited too long.
+    /// Keys are migrating or definitions are changing: retry shortly. The error is returned on
+    /// timeout.
     Unsettled(WireError),
     /// The index covers keys that the client may not read.
     Denied,
@@ -45,7 +45,7 @@ pub enum Progress {
 }
 
 impl Inquiry {
-    /// Whether a request needs a node even where one shard has all keys: for a cursor, or for a clock.
+    /// Whether a request needs node-level handling even on a single shard, for a cursor or a clock.
     pub fn needs_node(spec: &Spec, argv: Argv<'_>) -> bool {
         match spec.id {
             CommandId::FtHybrid | CommandId::FtProfile => true,
@@ -57,7 +57,8 @@ impl Inquiry {
         }
     }
 
-    /// For a client that may read the keys of these patterns; `None` stands for all keys.
+    /// Starts a search for a client that may read the key patterns in `readable`; `None` means all
+    /// keys.
     pub fn new(spec: &Spec, db: u64, argv: Argv<'_>, readable: Option<Vec<Vec<u8>>>) -> Inquiry {
         let words = argv.iter().map(<[u8]>::to_vec).collect();
         Inquiry {
@@ -68,7 +69,7 @@ impl Inquiry {
         }
     }
 
-    /// The arguments of `_search` for each of so many shards.
+    /// Returns the `_search` arguments to send to each of `shards` shards.
     pub fn words(&mut self, shards: usize) -> Vec<Vec<u8>> {
         self.question.is_shared = shards > 1;
         let head = [
@@ -79,7 +80,8 @@ impl Inquiry {
         head.into_iter().chain(self.words.iter().cloned()).collect()
     }
 
-    /// Takes the replies of the shards, which stand in the same order each time. Samples are drawn from `seed`.
+    /// Processes a round of replies, which must be in the same shard order each time. `seed` drives
+    /// random sampling.
     pub fn take(
         &mut self,
         replies: &[Vec<u8>],

@@ -1,13 +1,13 @@
-//! How FT.* commands are answered from the indexes.
+//! Executes FT.* commands against the indexes.
 //!
 //! | step | module |
 //! |---|---|
-//! | Several shards come to the same definitions. | `survey`, `redefinition` |
-//! | A command is read. | `request` |
-//! | Each shard finds and scores its documents, and makes a `part` of them. | `evaluate`, `score`, `gather` |
-//! | The parts of all shards become one reply. | `answer` |
+//! | Shards reconcile their index definitions. | `survey`, `redefinition` |
+//! | The command is parsed. | `request` |
+//! | Each shard matches and scores its documents into a partial result, a `part`. | `evaluate`, `score`, `gather` |
+//! | The partial results are merged into one reply. | `answer` |
 //!
-//! `inquiry` leads a node through the last two steps where it asks the shards by messages. `check` holds each
+//! `inquiry` drives the last two steps when a node queries shards by message. `check` verifies each
 //! index against its keys.
 
 pub(crate) mod answer;

@@ -6,7 +6,7 @@ use crate::index::postings::Number;
 use crate::query::text::language::Language;
 
 impl Evaluation<'_> {
-    /// That of its SCORE_FIELD, or that of the index.
+    /// Returns a document's SCORE_FIELD, or the index's default.
     #[inline]
     pub(crate) fn own_score(&mut self, number: Number) -> Outcome<f64> {
         let (definition, mut own) = (self.definition, None);
@@ -19,7 +19,7 @@ impl Evaluation<'_> {
         Ok(own.unwrap_or(definition.score))
     }
 
-    /// That of its LANGUAGE_FIELD, or that of the index.
+    /// Returns a document's LANGUAGE_FIELD, or the index's default.
     pub(crate) fn own_language(&mut self, number: Number) -> Outcome<Language> {
         let (definition, mut own) = (self.definition, None);
         if definition.language_field.is_some()

@@ -1,4 +1,4 @@
-//! One shard's part of an answer, and the question that asks for it.
+//! The per-shard search request and its partial result.
 
 mod wire;
 
@@ -12,28 +12,28 @@ use crate::index::postings::Number;
 use crate::query::expression::Value;
 use crate::query::pipeline::Row;
 
-/// The circumstances of a request, which its own arguments do not tell.
+/// Context sent to a shard along with the command's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Question {
     /// The patterns of the keys that the client may read; `None` where it may read all.
     pub(crate) readable: Option<Vec<Vec<u8>>>,
     /// Other shards have documents of the index, too.
     pub(crate) is_shared: bool,
-    /// The counts of all shards, once they are known.
+    /// Scoring statistics of all shards, once known.
     pub(crate) counts: Option<Counts>,
 }
 
-/// A shard's answer to a question.
+/// A shard's partial result.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Part {
-    /// The units of the database that it answers for: the first and the last of each run.
+    /// The inclusive unit ranges that the shard covered.
     pub(crate) units: Vec<(u16, u16)>,
-    /// The definition of the index as it is kept there.
+    /// The shard's encoded index definition.
     pub(crate) definition: Vec<u8>,
     pub(crate) body: Body,
 }
 
-/// The kinds of answers.
+/// The content of a partial result.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) enum Body {
     /// The shard has no keys of the database.
@@ -41,14 +41,14 @@ pub(crate) enum Body {
     Nothing,
     /// The index covers keys that the client may not read.
     Denied,
-    /// Scores decide, so the shard needs the counts of all shards. These are its own.
+    /// The shard's own statistics. It needs those of all shards before it can score.
     Counts(Counts),
     Facts(Facts),
     Tags(Vec<Vec<u8>>),
     Found(Found),
 }
 
-/// The figures of FT.INFO.
+/// The statistics for FT.INFO.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Facts {
     pub(crate) name: Vec<u8>,
@@ -59,7 +59,7 @@ pub(crate) struct Facts {
     pub(crate) elements: u64,
     pub(crate) vectors: u64,
     pub(crate) bytes: u64,
-    /// The reason why a document was left out last, and its key.
+    /// The last indexing error and its key.
     pub(crate) left_out: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -68,17 +68,17 @@ pub(crate) struct Facts {
 pub(crate) struct Found {
     /// The number of documents that match.
     pub(crate) total: u64,
-    /// The `k` of a KNN: only so many of all shards' documents count.
+    /// The `k` of a KNN query, which limits the merged result.
     pub(crate) nearest: Option<u64>,
     pub(crate) highest_score: f64,
     pub(crate) hits: Vec<Hit>,
-    /// FT.HYBRID: the documents that its vector has found.
+    /// FT.HYBRID: the vector search's results.
     pub(crate) neighbours: Vec<Hit>,
-    /// Properties that stand for numbers though they are text.
+    /// Properties that are numeric but stored as text.
     pub(crate) numeric: BTreeSet<Vec<u8>>,
     /// Sort keys that are numbers are marked as such: RediSearch does that for JSON, SORTABLE fields and RETURN.
     pub(crate) marks_numbers: bool,
-    /// FT.PROFILE: the query as it was understood, and the elements that were looked at.
+    /// FT.PROFILE: the parsed query and the number of elements visited.
     pub(crate) plan: Vec<u8>,
     pub(crate) work: u64,
 }

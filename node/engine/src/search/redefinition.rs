@@ -1,13 +1,14 @@
-//! A change of an index or an alias, as a node leads the shards through it: [`Redefinition::question`] is sent to each,
-//! [`Redefinition::plan`] makes orders of their replies, and so on until nothing is left to do.
+//! Coordinates an index or alias change across shards. The node sends [`Redefinition::question`] to
+//! each shard, [`Redefinition::plan`] turns the replies into commands, and this repeats until they
+//! converge.
 //!
-//! Only shards that have keys of the database count. The lowest of them decides: it executes the client's command, and
-//! the others are made to agree with it. So commands that cross leave all shards alike, and one that was interrupted is
-//! completed by the next one with its name.
+//! Only shards with keys of the database take part. The lowest is authoritative: it executes the
+//! client's command, and the others are repaired to match. So concurrent commands leave all shards
+//! identical, and an interrupted change is completed by the next one on the same name.
 //!
-//! Keys may move meanwhile. A shard gets the definitions with its first keys, as they are when these are given away.
-//! A change is over once a survey has found every key in a shard that agrees. Any shard that gets its first keys after
-//! that gets them from one that agrees.
+//! Keys may migrate meanwhile. A shard receives the definitions with its first keys, as of their
+//! handoff. A change is complete once a survey finds every key on a matching shard, since any later
+//! shard then gets its first keys from one that matches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::index::catalogue;
 use crate::index::definition::{self, Definition, SEAM};
 use crate::keyspace::units::are_all;
 
-/// Rounds of repairs after which a change gives up: other clients undo it all the time.
+/// Repair rounds before giving up under contention.
 const ROUNDS_MAX: u32 = 100;
 const OK: &[u8] = b"+OK\r\n";
 const CONTENDED: &[u8] =
@@ -34,27 +35,27 @@ pub struct Order {
     pub shard: ShardId,
     /// The command.
     pub command: CommandId,
-    /// Its words, from its name on.
+    /// Its arguments, including the command name.
     pub words: Vec<Vec<u8>>,
-    /// It makes the shard agree, and is not the client's command itself.
+    /// Whether this is a repair rather than the client's command.
     is_repair: bool,
 }
 
 /// The next step of a change.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// Keys are on their way: the shards are to be asked again in a moment.
+    /// Keys are migrating: survey again shortly.
     Wait,
-    /// These are to be executed, and [noted](Redefinition::note). Then the shards are asked again.
+    /// Execute these, [record](Redefinition::note) the replies, then survey again.
     Tell(Vec<Order>),
     /// The client's reply.
     Done(Vec<u8>),
 }
 
-/// A shard with keys, and what the name stands for there.
+/// A shard with keys, and what the name resolves to there.
 type Holder = (ShardId, Option<Meaning>);
 
-/// A client's command, and how far it has come.
+/// A client's command and its progress.
 #[derive(Debug)]
 pub struct Redefinition {
     db: u64,
@@ -65,9 +66,9 @@ pub struct Redefinition {
     reply: Option<Vec<u8>>,
     /// The reply is final, whatever the shards have.
     is_over: bool,
-    /// The survey before this one.
+    /// The previous survey's results.
     seen: BTreeMap<ShardId, Option<Meaning>>,
-    /// Repairs that have failed once. That is no fault if another client was quicker.
+    /// Repairs that have failed once, which is harmless if they lost a race with another client.
     failed: Vec<Order>,
     rounds: u32,
 }
@@ -97,13 +98,13 @@ impl Redefinition {
         Survey::question(self.name())
     }
 
-    /// The client's reply, if no shard need be asked for it any more.
+    /// Returns the client's reply once it is final.
     pub fn outcome(&mut self) -> Option<Vec<u8>> {
         self.reply.take_if(|_| self.is_over)
     }
 
-    /// Takes the shards' replies to the question, in the order of their ids. `givers` have keys of the database that
-    /// are to go elsewhere.
+    /// Plans the next step from the survey replies, sorted by shard ID. `givers` are the sources of
+    /// pending migrations.
     pub fn plan(&mut self, replies: &[(ShardId, Vec<u8>)], givers: &BTreeSet<ShardId>) -> Plan {
         let (mut holders, mut units) = (Vec::<Holder>::new(), Some(Vec::new()));
         for (shard, reply) in replies {
@@ -133,18 +134,18 @@ impl Redefinition {
         if orders.is_empty() { self.repairs(&holders, &before) } else { Plan::Tell(orders) }
     }
 
-    /// The client's command, for the shards whose turn it is.
+    /// Returns the client's command for the shards that must execute it next.
     fn own_orders(&self, holders: &[Holder], givers: &BTreeSet<ShardId>) -> Vec<Order> {
         let (command, decider) = (self.command, holders[0].0);
         let order = |shard| Order { shard, command, words: self.words.clone(), is_repair: false };
         if command != CommandId::FtDropIndex {
-            // The shard that decided may have given its last keys away before it executed the command.
+            // The authoritative shard may have migrated its last keys before executing the command.
             let is_due = self.reply.as_deref().is_none_or(|reply| reply == OK);
             let is_due = is_due && !self.told.contains(&decider);
             return is_due.then(|| order(decider)).into_iter().collect();
         }
-        // With DD each shard deletes its own documents. Those that give keys come first, or a key could arrive where
-        // the index has gone.
+        // With DD, each shard deletes its own documents. Migration sources go first, or a key could
+        // arrive where the index is already dropped.
         let turn = |shard: &ShardId| (!givers.contains(shard), *shard == decider);
         let has_it = |(shard, meaning): &&Holder| {
             !self.told.contains(shard) && (meaning.is_some() || self.told.is_empty())
@@ -154,13 +155,14 @@ impl Redefinition {
         left().filter(|shard| Some(turn(shard)) == first).map(order).collect()
     }
 
-    /// The next step for each shard that differs from the one that decides.
+    /// Plans a repair for each shard that differs from the authoritative one.
     fn repairs(&mut self, holders: &[Holder], before: &BTreeMap<ShardId, Option<Meaning>>) -> Plan {
         let (wanted, mut orders, mut differs) = (holders[0].1.as_ref(), Vec::new(), false);
         for (shard, has) in &holders[1..] {
             let Some((command, words)) = self.repair(wanted, has.as_ref()) else { continue };
             differs = true;
-            // A shard that was asked later than the decider may be ahead of it, but not if it said the same before.
+            // A shard surveyed after the authoritative one may be ahead of it, unless it is
+            // unchanged since the last survey.
             if before.get(shard) == Some(has) {
                 orders.push(Order { shard: *shard, command, words, is_repair: true });
             }
@@ -205,7 +207,7 @@ impl Redefinition {
                 Some(fields) if !is_alias(wanted) && fields.is_empty() => {
                     let [has, wanted] = [has, wanted].map(|it| definition::split(&it.kept).0);
                     wanted.beyond(has).map_or(drop_index, |group| {
-                        // The option keeps a first term from being read as one.
+                        // The explicit option keeps the first term from being parsed as an option.
                         let head = [b"FT.SYNUPDATE", name, group[0], b"SKIPINITIALSCAN"];
                         (CommandId::FtSynUpdate, [&head, &group[1..]].concat())
                     })
@@ -219,7 +221,7 @@ impl Redefinition {
         Some((command, words.into_iter().map(<[u8]>::to_vec).collect()))
     }
 
-    /// Takes a shard's reply to an order. One that says that the shard lacks the keys is not noted.
+    /// Records a shard's reply to a command, unless the shard no longer has the keys.
     pub fn note(&mut self, order: Order, reply: Vec<u8>) {
         let cause = Cause::of_reply(&reply);
         if self.is_over || cause == Some(Cause::KeysLeft) {
@@ -231,7 +233,7 @@ impl Redefinition {
         self.told.insert(order.shard);
         let is_drop = self.command == CommandId::FtDropIndex;
         let has_failed = is_drop && reply != OK && cause != Some(Cause::NoIndex);
-        // Any other database lies whole in one shard.
+        // Databases other than 0 live on a single shard.
         self.is_over = has_failed || self.db != 0;
         let was_unknown = self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NoIndex);
         if self.reply.is_none() || has_failed || is_drop && was_unknown {
@@ -252,7 +254,7 @@ impl Redefinition {
             if is_own_index
                 && self.reply.as_deref().and_then(Cause::of_reply) == Some(Cause::NameTaken)
             {
-                // The same command was interrupted before, and is whole now.
+                // An earlier, interrupted run of this command is now complete.
                 self.reply = Some(reply);
             }
         } else if was_overtaken {
@@ -260,7 +262,7 @@ impl Redefinition {
         } else if !self.failed.contains(&order) {
             self.failed.push(order);
         } else if is_own_index && self.reply.as_deref() == Some(OK) {
-            // A shard has no room for the new index, so none keeps it.
+            // A shard has no space for the new index, so drop it everywhere.
             let words = [&b"FT.DROPINDEX"[..], self.name()];
             *self = Redefinition::new(CommandId::FtDropIndex, self.db, Argv::from(&words));
             self.reply = Some(reply);
@@ -270,7 +272,7 @@ impl Redefinition {
     }
 }
 
-/// The words with which FT.ALTER makes one definition of another, if it can.
+/// Returns the FT.ALTER arguments that turn `has` into `wanted`, if possible.
 fn further_fields<'a>(has: &'a [u8], wanted: &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let behind = definition::further_words(has, wanted)?;
     let fields = behind.strip_prefix(&SEAM).unwrap_or(&behind);

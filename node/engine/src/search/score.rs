@@ -1,4 +1,5 @@
-//! How well documents match, as RediSearch 8 counts it. Scores are each node's own, and no part of the data.
+//! Relevance scoring, compatible with RediSearch 8. Scores are computed locally and are not
+//! replicated state.
 
 mod contenders;
 
@@ -21,7 +22,7 @@ use crate::query::text::terms::{STEM_MARK, Terms};
 
 /// RediSearch keeps this constant as an f32.
 const K1: f64 = 1.2f32 as f64;
-/// The weight of a stem beside its word.
+/// The weight of a stem relative to its word.
 const STEM_WEIGHT: f64 = 0.2;
 
 /// A formula for scores.
@@ -35,11 +36,11 @@ pub(crate) enum Scorer {
     Bm25StdTanh,
     /// An older formula, which disregards the length of the document.
     Bm25,
-    /// Frequency times rarity, divided by the frequency of the document's commonest term.
+    /// TF-IDF, divided by the document's maximum term frequency.
     TfIdf,
-    /// The same, divided by the length of the document.
+    /// TF-IDF, divided by the document's length.
     TfIdfDocNorm,
-    /// The sum of the frequencies; of alternatives the highest.
+    /// The sum of term frequencies, taking the maximum within unions.
     DisMax,
     /// The SCORE of the index.
     DocScore,
@@ -66,7 +67,7 @@ impl Scorer {
         })
     }
 
-    /// The weight of a term that so many of all documents have.
+    /// Returns a term's inverse document frequency.
     fn rarity(self, documents: f64, with_term: f64) -> f64 {
         match self {
             Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh => {
@@ -77,7 +78,7 @@ impl Scorer {
         }
     }
 
-    /// The share of that weight for a document of `len` words, where documents have `average`.
+    /// Returns the term frequency factor for a document of `len` words, given the `average` length.
     #[inline]
     fn share(self, frequency: f64, len: f64, average: f64) -> f64 {
         match self {
@@ -92,8 +93,8 @@ impl Scorer {
     }
 }
 
-/// The counts that scores depend on. Those of several shards are added up first, so that a document scores the same
-/// wherever it lies.
+/// Corpus statistics for scoring. They are summed across shards first, so that a document scores
+/// the same on any shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) documents: u64,
@@ -112,7 +113,7 @@ impl Counts {
     }
 }
 
-/// The scores of documents, in the order of their numbers.
+/// Document scores, sorted by ID.
 #[derive(Default)]
 pub(crate) struct Scores {
     numbers: Vec<Number>,
@@ -134,7 +135,7 @@ impl Scores {
             places.sort_by(|one, other| self.values[*other].total_cmp(&self.values[*one]));
             places.truncate(most);
         };
-        // No comparison with NaN holds, so all are taken until there are enough.
+        // Comparisons with NaN are false, so everything is accepted until there are enough.
         let (mut places, mut least) = (Vec::new(), f64::NAN);
         for (at, &value) in self.values.iter().enumerate() {
             if value <= least {
@@ -151,7 +152,7 @@ impl Scores {
     }
 }
 
-/// Whether a part of a query tells documents apart that match it.
+/// Whether a node has text terms, and so can rank its matches.
 pub(crate) fn has_words(node: &Node) -> bool {
     match &node.kind {
         Kind::And(parts) | Kind::Or(parts) => parts.iter().any(has_words),
@@ -162,31 +163,31 @@ pub(crate) fn has_words(node: &Node) -> bool {
     }
 }
 
-/// Whether a document matches a part of a query only with all that is in it.
+/// Whether a node is a conjunction.
 fn needs_all(node: &Node) -> bool {
     matches!(node.kind, Kind::And(_) | Kind::Phrase(_))
 }
 
-/// All that the parts of one query are scored with.
+/// Shared inputs for scoring one query.
 struct Scoring<'s> {
     scorer: Scorer,
-    /// The counts of all shards, if there are several.
+    /// Global statistics, if there are several shards.
     shared: Option<&'s Counts>,
     average: f64,
     ranked: &'s Ranked,
-    /// The words of each of these documents.
+    /// The length of each document in `ranked`.
     lens: Vec<u32>,
 }
 
 impl Scoring<'_> {
-    /// The score of a term for the document at this place.
+    /// Returns a term's score for the document at index `at`.
     fn score(&self, at: usize, weight: f64, frequency: f64) -> f64 {
         weight * self.scorer.share(frequency, self.lens[at].into(), self.average)
     }
 }
 
 impl Evaluation<'_> {
-    /// This shard's share of the counts that a query is scored with.
+    /// Returns this shard's scoring statistics for a query.
     pub(crate) fn counts(&mut self, root: &Node) -> Outcome<Counts> {
         let State { documents, words, .. } = State::of(&self.tree)?;
         let mut with_term = BTreeMap::new();
@@ -198,7 +199,7 @@ impl Evaluation<'_> {
         Ok(Counts { documents, words, with_term })
     }
 
-    /// The documents of all shards, and the words that each has on average.
+    /// Returns the global document count and average document length.
     fn totals(&self, shared: Option<&Counts>) -> Outcome<(f64, f64)> {
         let state = State::of(&self.tree)?;
         let (documents, words) =
@@ -206,7 +207,7 @@ impl Evaluation<'_> {
         Ok((documents as f64, words as f64 / documents.max(1) as f64))
     }
 
-    /// The weight of a term.
+    /// Returns a term's inverse document frequency.
     fn rarity(
         &mut self,
         (term, blocks): (&[u8], &Blocks<'_>),
@@ -219,7 +220,7 @@ impl Evaluation<'_> {
         Ok(scorer.rarity(self.totals(shared)?.0, with_term as f64))
     }
 
-    /// The scores of the documents that a query has found: at least those of the `most` best.
+    /// Scores the matches, covering at least the best `most`.
     pub(crate) fn scores(
         &mut self,
         (root, found): (&Node, &RoaringBitmap),
@@ -263,7 +264,7 @@ impl Evaluation<'_> {
         Ok(Scores { numbers, values })
     }
 
-    /// The words of each document.
+    /// Returns each document's word count.
     fn lens(&mut self, numbers: &[Number], documents: u64) -> Outcome<Vec<u32>> {
         let mut lens = Vec::with_capacity(numbers.len());
         while self.lists.are_packed()
@@ -302,7 +303,8 @@ impl Evaluation<'_> {
         Ok(lens)
     }
 
-    /// Adds the scores of a part to those of the documents, which all match it unless it is a single word or pattern.
+    /// Adds a node's scores to `values`. All of `found` must match it, unless it is a single word
+    /// or pattern.
     fn add_scores(
         &mut self,
         scoring: &Scoring<'_>,
@@ -361,7 +363,7 @@ impl Evaluation<'_> {
             }
         };
         for part in parts.iter().filter(|part| has_words(part) || part.kind == Kind::All) {
-            // Words that belong together count only where the document has them all.
+            // A conjunction scores only documents that match all of it.
             let is_whole = is_union && needs_all(part);
             let narrowed = if is_whole { Some(self.narrow(found, part)?) } else { None };
             let (found, weight) = (narrowed.as_ref().unwrap_or(found), weight * part.weight);
@@ -384,8 +386,8 @@ impl Evaluation<'_> {
         Ok(self.known_counts[term])
     }
 
-    /// Shows `visit` the documents that have a term in one of the fields, some at a time: each as its place, and the
-    /// term's frequency. As in RediSearch the frequency is that of the whole document.
+    /// Visits, in batches, the rank and term frequency of each document with the term in one of
+    /// `fields`. As in RediSearch, the frequency covers the whole document.
     fn frequencies(
         &mut self,
         (term, blocks): (&[u8], &Blocks<'_>),
@@ -430,7 +432,8 @@ impl Evaluation<'_> {
         Ok(())
     }
 
-    /// The frequency of a document's commonest term. Only TFIDF asks for it, so it is counted here and not kept.
+    /// Returns a document's maximum term frequency. Only TFIDF needs it, so it is computed on
+    /// demand.
     fn highest_frequency(&mut self, number: Number) -> Outcome<f64> {
         let Some((_, record)) = self.key_of(number)? else { return Ok(1.0) };
         let (definition, mut frequencies) = (self.definition, BTreeMap::<Vec<u8>, u64>::new());
@@ -457,7 +460,7 @@ fn is_in_one_field(blocks: &Blocks<'_>) -> bool {
     blocks.first().map(|(field, _)| field) == blocks.last().map(|(field, _)| field)
 }
 
-/// The count of each occurrence of a term in a field.
+/// Returns the weight of one occurrence of a term in a field.
 fn count_of(field: FieldKind, term: &[u8]) -> u32 {
     match field {
         FieldKind::Text { weight, .. } if term.first() == Some(&STEM_MARK) => {

@@ -1,5 +1,5 @@
-//! What a name stands for in a shard, and for which keys that shard answers: the question that comes before and after
-//! each change of a definition.
+//! Asks a shard what an index name resolves to and which units it owns. Sent before and after each
+//! definition change.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::{Cause, WireError};
@@ -11,23 +11,23 @@ use crate::index::catalogue;
 use crate::keyspace::ReadContext;
 use crate::keyspace::units::own_units;
 
-/// Stands in an inquiry for the name of the command. Builds before the fourth engine take it for FT.INFO.
+/// Replaces the command name in `_search`. Builds before engine version 4 treat it as FT.INFO.
 pub(super) const SURVEY: &[u8] = b"_survey";
 
 /// A shard's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// The units of the database that the shard has. None: it has some, and is of a build that does not say which.
+    /// The shard's units of the database. None if it has some but its build does not report which.
     pub(super) units: Option<Vec<(u16, u16)>>,
     pub(super) meaning: Option<Meaning>,
     is_filling: bool,
 }
 
-/// The index that a name stands for. The name is an alias unless it is that of the index.
+/// The index that a name or alias resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Meaning {
     pub(super) index: Vec<u8>,
-    /// The definition as it is kept.
+    /// The encoded definition.
     pub(super) kept: Vec<u8>,
 }
 
@@ -53,18 +53,18 @@ impl Survey {
         Some(Survey { units: Some(units), ..survey })
     }
 
-    /// Whether the shard answers for any keys of the database. If not, its definitions count for nothing.
+    /// Whether the shard serves any keys of the database. If not, its definitions are ignored.
     pub fn has_keys(&self) -> bool {
         self.units.as_ref().is_none_or(|units| !units.is_empty())
     }
 
-    /// Whether the index is still taking in the keys that were there before it.
+    /// Whether the index is still backfilling.
     pub fn is_filling(&self) -> bool {
         self.is_filling
     }
 }
 
-/// This shard's answer. It reads neither the definition nor other names.
+/// Builds this shard's reply, without parsing the definition or reading other names.
 pub(super) fn answer(cx: &ReadContext<'_>, name: &[u8]) -> Outcome<Part> {
     if cx.units.stand_still() {
         return Err(WireError::Elsewhere.into());

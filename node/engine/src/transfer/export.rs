@@ -1,8 +1,9 @@
-//! All data of one moment as an RDB file, which Redis since 7.0 loads. The TTLs of hash fields need
-//! the format of Redis 7.4, and are optional.
+//! Exports a point-in-time RDB file for Redis 7.0 or later. Hash field TTLs are optional and need
+//! the Redis 7.4 format.
 //!
-//! Redis allocates every database up to the highest number, and has no names. So a database with a name or a large
-//! number gets a free small one. The file keeps the original in fields that Redis skips, for `cairn import`.
+//! Redis has no database names and allocates every database up to the highest number. So named and
+//! high-numbered databases are mapped to free small numbers. The originals are stored for `cairn
+//! import`, in fields that Redis skips.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::values::dumped::Dumped;
 use crate::values::rdb::{FileWriter, Target, fields, payload, write};
 use crate::values::typed::{Piece, Typed};
 
-/// Bytes that are handed out at once.
+/// Output chunk size.
 const PIECE_BYTES: usize = 1 << 20;
 /// Databases below this number keep it, unless the server's `databases` is known.
 const KEPT_NUMBERS: u64 = 1 << 16;
@@ -32,24 +33,24 @@ pub struct ExportOptions {
     pub target: Target,
     /// Its `databases` setting, if that cannot be raised.
     pub databases: Option<u64>,
-    /// It knows TTLs of hash fields, if the data have any.
+    /// It supports hash field TTLs, which are exported if there are any.
     pub has_field_ttls: bool,
 }
 
-/// What went into a file.
+/// Statistics of an export.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exported {
     /// Keys of all databases.
     pub keys: u64,
     /// Libraries of functions.
     pub libraries: u64,
-    /// Hashes whose fields' deadlines are not in it.
+    /// Hashes exported without their field TTLs.
     pub lasting_hashes: u64,
-    /// Snapshots and branches of databases, which the file does not have.
+    /// Database snapshots and branches omitted.
     pub left_out: u64,
-    /// Artifacts, which it does not have either.
+    /// Artifacts omitted.
     pub artifacts: u64,
-    /// Indexes, which it does not have either.
+    /// Indexes omitted.
     pub indexes: u64,
     /// Libraries of tenants, which only Cairn reads.
     pub tenant_libraries: u64,
@@ -67,14 +68,14 @@ pub struct Exported {
     pub renumbered: Vec<(String, u64)>,
 }
 
-/// Takes a file's bytes in order, and the number of keys in them so far; an error ends the writing.
+/// Receives the file's chunks in order, with the key count so far. An error aborts the export.
 pub type Put<'p> = dyn FnMut(&[u8], u64) -> Result<(), String> + 'p;
 
-/// Writes all that exists at `now_ms` in some shards, each with how its units stand; `about` names whoever writes
-/// it. `put` gets the file.
+/// Writes all data live at `now_ms` to `put`. Each shard comes with its unit ownership; `about`
+/// identifies the writer.
 ///
 /// # Errors
-/// What `put` returns; a text that names the key that cannot be read, or what the server could not load.
+/// An error from `put`, or a message naming an unreadable key or data that the target cannot load.
 pub fn export(
     shards: &[(View<'_>, &Units)],
     now_ms: u64,
@@ -91,7 +92,7 @@ pub fn export(
     }
     let mut writer = FileWriter::begin_version(version, about, &mut out);
     let mut done = Exported::default();
-    // All shards have all of them.
+    // Every shard has all libraries.
     let codes: BTreeSet<_> =
         shards.iter().flat_map(|(view, _)| library_codes(*view, Db::STAGE)).collect();
     for code in codes {

@@ -1,4 +1,4 @@
-//! The data as a whole: for another shard, for an RDB file, or as one hash.
+//! Bulk data access: migration, RDB export and state hashing.
 
 pub(crate) mod export;
 pub(crate) mod moving;

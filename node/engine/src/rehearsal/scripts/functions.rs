@@ -1,7 +1,8 @@
-//! FUNCTION and FCALL: libraries, which are kept like scripts, and what they registered.
+//! FUNCTION and FCALL.
 //!
-//! Their code is in the hidden database, as `{script}library:NAME`. What it registers is known once it
-//! was run here: all of them are run when the first of them is asked for in a term.
+//! Like scripts, libraries are stored in the hidden database, as `{script}library:NAME`. A
+//! library's functions are known only after running it locally, so all libraries are loaded on
+//! first use in each term.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,24 +25,24 @@ use crate::script::{Function, Library, Script};
 use crate::values::rdb::newer::in_known_form;
 
 const LIBRARY: &[u8] = b"{script}library:";
-/// How long the code of a library may take that a client loads, as in Redis.
+/// Time limit for loading a client's library, as in Redis.
 const LOAD: Duration = Duration::from_millis(500);
 
-/// A library that is there.
+/// A loaded library.
 #[derive(Clone, Debug)]
 struct Known {
     code: Arc<[u8]>,
     functions: Vec<Function>,
 }
 
-/// The libraries that are there.
+/// The loaded libraries.
 #[derive(Debug, Default)]
 pub(super) struct Functions {
     is_found: bool,
     libraries: BTreeMap<String, Known>,
-    /// The library of each function, by its name in lower case: as in Redis, case tells none apart.
+    /// Maps lowercase function names to libraries. Names are case-insensitive, as in Redis.
     owners: HashMap<String, String>,
-    /// About the bytes of all functions.
+    /// Approximate size of all functions.
     pub(super) heap_bytes: usize,
 }
 
@@ -64,7 +65,7 @@ impl Functions {
         true
     }
 
-    /// Whether a library may be added, in the place of one of its name or not.
+    /// Checks a new library for name conflicts. `replaces` allows overwriting one of the same name.
     fn admit(&self, library: &Library, replaces: bool) -> Result<(), WireError> {
         if !replaces && self.libraries.contains_key(&library.name) {
             let text = format!("ERR Library '{}' already exists", library.name);
@@ -84,7 +85,7 @@ impl Functions {
     }
 }
 
-/// A subcommand has more arguments than it takes.
+/// Returns the error for a subcommand with too many arguments.
 fn wrong_number(argv: Argv<'_>) -> WireError {
     WireError::Custom(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
@@ -147,7 +148,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Runs the libraries that are kept, unless that was done.
+    /// Loads the stored libraries, unless already done.
     fn find_functions(&mut self, stage: &mut dyn Stage, rehearsal: &mut Rehearsal) -> Outcome {
         if self.functions.is_found {
             return Ok(());
@@ -155,13 +156,14 @@ impl Interpreter {
         let mut codes = Vec::new();
         stage.look(&mut |view| codes.extend(library_codes(view, self.kept.db)));
         for code in codes {
-            // It was run before it was kept. Where it fails now, who calls it is told that it is gone.
+            // It ran successfully before it was stored. If it fails now, its functions are reported
+            // as missing.
             if let Ok(library) = self.run_library(stage, rehearsal, &code, Duration::MAX)? {
                 self.functions.insert(library, code);
             }
         }
         if let Err(ended) = stage.check() {
-            // Some may have been ended, and are to be run again.
+            // Some may have been interrupted, so reload all next time.
             self.functions = Functions::default();
             return Err(ended.into());
         }
@@ -169,7 +171,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// Runs a library's code for so long at most; the inner error is a reply.
+    /// Runs a library's code with a timeout. The inner error is a reply.
     fn run_library(
         &mut self,
         stage: &mut dyn Stage,
@@ -181,7 +183,7 @@ impl Interpreter {
         let rights = Rights { writes: false, is_admitted: false, databases, engine_version };
         let mut host = Asked::new(stage, rehearsal, self.kept.db, rights, None).within(longest);
         let loaded = self.machine.load_library(&mut host, &Script::new(code));
-        // A compilation that was cut off says nothing about the library.
+        // An interrupted compilation does not mean that the library is invalid.
         match host.fatal.or_else(|| cairn_protocol::fuel::check().err().map(Into::into)) {
             Some(fatal) => Err(fatal.into()),
             None => Ok(loaded),
@@ -249,8 +251,8 @@ impl Interpreter {
         Ok(name)
     }
 
-    /// Refuses a tenant's library if its functions would take too much beside those that are there, or `code_bytes`
-    /// find no room.
+    /// Rejects a tenant's library if its functions plus the existing ones are too large, or if
+    /// `code_bytes` do not fit.
     fn admit_size(
         &self,
         stage: &mut dyn Stage,
@@ -296,7 +298,7 @@ impl Interpreter {
         Ok(self.kept.put(stage, rehearsal, COUNTS, counts.as_bytes())?)
     }
 
-    /// FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]: all of it or nothing
+    /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`, applied atomically.
     fn restore(
         &mut self,
         stage: &mut dyn Stage,
@@ -402,7 +404,7 @@ fn stored(name: &str) -> Vec<u8> {
     [LIBRARY, name.as_bytes()].concat()
 }
 
-/// The code of each library that is kept, by name.
+/// Returns the code of each stored library, sorted by name.
 pub(crate) fn library_codes(view: View<'_>, db: Db) -> Vec<Arc<[u8]>> {
     library_names(view, db).iter().filter_map(|name| system::read(view, db, name)).collect()
 }

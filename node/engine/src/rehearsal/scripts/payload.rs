@@ -1,18 +1,18 @@
-//! What FUNCTION DUMP returns: each library's code as an RDB file has it, then the version of that
-//! format and a checksum.
+//! The FUNCTION DUMP payload: each library's code in RDB encoding, then the RDB version and a
+//! checksum.
 
 use crate::values::rdb::{LIBRARY, payload, read_string, write};
 
 /// Why a payload cannot be restored.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// It is none, or damaged, or of a newer Redis.
+    /// It is invalid, corrupt, or from a newer Redis.
     Footer,
-    /// It holds something else.
+    /// It contains something other than libraries.
     Content,
 }
 
-/// The libraries of such code.
+/// Encodes library sources as a payload.
 pub(super) fn dump<'a>(libraries: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for code in libraries {

@@ -1,11 +1,12 @@
-//! Which scripts there are.
+//! The script cache.
 //!
-//! They are strings in the hidden database, in one slot: `{script}:SHA1` for one that was loaded,
-//! `{script}eval:SHA1` for one that came with EVAL. Of the latter so many are kept at most, as in Redis 7.4: programs that write
-//! their arguments into the script would fill the shard with them. What is here is a copy, made once a
-//! term: bodies come when they are asked for.
+//! Scripts are strings in one slot of the hidden database: `{script}:SHA1` from SCRIPT LOAD,
+//! `{script}eval:SHA1` from EVAL. The latter are capped, as in Redis 7.4, because applications that
+//! inline their arguments would fill the shard. This registry is an in-memory copy, built once per
+//! term; bodies are loaded on demand.
 //!
-//! A tenant's hidden database is a member of its family. So its scripts count under its limit, and move with its keys.
+//! A tenant's hidden database belongs to its family, so its scripts count towards its quota and
+//! migrate with its keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,14 +23,15 @@ use crate::keyspace::system::read;
 use crate::rehearsal::{Rehearsal, Stage};
 use crate::script::{Script, Sha};
 
-/// Scripts that came with EVAL and are kept at most.
+/// Maximum number of cached EVAL scripts.
 const EVALUATED_MAX: usize = 500;
 
-/// Those of a tenant take this part of its limit at most.
+/// A tenant's EVAL scripts may use at most its quota divided by this.
 const EVALUATED_PART: u64 = 16;
-/// A tenant has so many scripts and libraries at most. A new leader lists them within the tenant's time limit.
+/// Maximum scripts and libraries per tenant, so that a new leader can list them within the tenant's
+/// time limit.
 const OF_TENANT_MAX: u64 = 10_000;
-/// A script takes less than so many bytes beside its source.
+/// Upper bound on a script's storage overhead.
 pub(super) const NAME_BYTES: usize = 512;
 
 pub(super) const NO_ROOM: WireError = WireError::Static(
@@ -39,26 +41,26 @@ pub(super) const NO_ROOM: WireError = WireError::Static(
 const LOADED: &[u8] = b"{script}:";
 const EVALUATED: &[u8] = b"{script}eval:";
 
-/// A script that is there.
+/// A cached script.
 #[derive(Debug)]
 struct Known {
     body: Option<Arc<[u8]>>,
     is_loaded: bool,
     len_bytes: u64,
-    /// When it was last used, by the count of uses.
+    /// Logical time of the last use.
     used: u64,
 }
 
-/// The scripts that are there.
+/// The cached scripts of one hidden database.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    /// The hidden database that has them.
+    /// The hidden database that stores them.
     pub(super) db: Db,
-    /// Whether `scripts` is what there is.
+    /// Whether `scripts` has been loaded.
     is_found: bool,
     /// Whether they are written to the hidden database.
     is_shared: bool,
-    /// Some were added or dropped, and nobody has agreed on that yet.
+    /// There are uncommitted changes.
     has_changed: bool,
     scripts: HashMap<Sha, Known>,
     evaluated: usize,
@@ -73,7 +75,7 @@ impl Registry {
 
     pub(crate) fn set_shared(&mut self, is_shared: bool) {
         if is_shared && !self.is_shared {
-            // What only this replica had is loaded again by whoever needs it.
+            // Drop local-only scripts; clients reload them as needed.
             self.forget();
         }
         self.is_shared = is_shared;
@@ -91,12 +93,12 @@ impl Registry {
         *self = Registry { is_shared: self.is_shared, ..Registry::new(self.db) };
     }
 
-    /// Looks which scripts there are, unless that is known.
+    /// Loads the script list, unless already done.
     pub(super) fn find(&mut self, stage: &mut dyn Stage) {
         if self.is_found {
             return;
         }
-        // An earlier look may have been cut off.
+        // An earlier load may have been interrupted.
         self.forget();
         stage.look(&mut |view| {
             for_each(view, self.db, &mut |name, len_bytes| {
@@ -120,14 +122,14 @@ impl Registry {
         self.scripts.insert(sha, known);
     }
 
-    /// The limit of the tenant whose scripts they are.
+    /// Returns the owning tenant's memory gauge.
     fn gauge(&self, stage: &mut dyn Stage) -> Result<Option<Gauge>, Fatal> {
         Gauge::of_family(&stage.engine()?.store, self.db)
             .map_err(|source| Fatal { command: "script", source })
     }
 
-    /// Refuses a tenant a further source of that length, unless it finds room. Sources may take the margins of the
-    /// limits, since a full tenant may need a script to delete keys.
+    /// Rejects a tenant's source of `len_bytes` if it does not fit. Sources may use the limits'
+    /// margins, since a full tenant may need a script to delete keys.
     pub(super) fn admit(&self, stage: &mut dyn Stage, len_bytes: usize) -> Outcome {
         if self.db == Db::STAGE {
             return Ok(());
@@ -148,14 +150,14 @@ impl Registry {
         self.scripts.contains_key(sha)
     }
 
-    /// Takes note that a script came with EVAL again; false when it is not there.
+    /// Marks a script as used by EVAL. Returns false if it is not cached.
     pub(super) fn use_evaluated(&mut self, sha: &Sha) -> bool {
         self.uses += 1;
         let known = self.scripts.get_mut(sha);
         known.map(|known| known.used = self.uses).is_some()
     }
 
-    /// The source of a script that is there.
+    /// Returns a cached script's source.
     pub(super) fn body(&mut self, stage: &mut dyn Stage, sha: &Sha) -> Option<Arc<[u8]>> {
         self.uses += 1;
         let known = self.scripts.get_mut(sha)?;
@@ -167,7 +169,7 @@ impl Registry {
         known.body.clone()
     }
 
-    /// Adds a script that came with EVAL, if it finds room.
+    /// Caches an EVAL script if it fits, evicting the least recently used ones.
     pub(super) fn evaluate(
         &mut self,
         stage: &mut dyn Stage,
@@ -190,7 +192,7 @@ impl Registry {
         }
     }
 
-    /// Adds a script that is to stay.
+    /// Adds a script that is never evicted.
     pub(super) fn load(
         &mut self,
         stage: &mut dyn Stage,
@@ -245,7 +247,7 @@ impl Registry {
         self.remove(stage, rehearsal, &names.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
-    /// Writes a string to the hidden database. One that finds no room there is known here alone.
+    /// Writes a string to the hidden database. If it does not fit, it is cached only locally.
     pub(super) fn put(
         &mut self,
         stage: &mut dyn Stage,
@@ -290,7 +292,7 @@ fn name(prefix: &[u8], sha: &Sha) -> Vec<u8> {
     [prefix, sha.as_bytes()].concat()
 }
 
-/// How many scripts every replica keeps, without those of tenants.
+/// Counts the replicated scripts, excluding tenants'.
 pub fn count(view: View<'_>) -> u64 {
     let mut count = 0;
     for_each(view, Db::STAGE, &mut |name, _| {
@@ -300,13 +302,13 @@ pub fn count(view: View<'_>) -> u64 {
     count
 }
 
-/// Looks at all names in a hidden database, and at the length of each value.
+/// Visits the names in a hidden database, with their value lengths.
 pub(super) fn for_each(view: View<'_>, db: Db, look: &mut dyn FnMut(&[u8], u64)) {
     let mut visit = |record: &Record<'_>| {
         look(&record.key()?, record.value().len());
         Ok(true)
     };
-    // Damage is told by whoever scrubs.
+    // The scrubber reports any corruption.
     let _ = match db {
         Db::STAGE => crate::keyspace::system::scan_but_users(&view, &mut visit),
         db => view.scan(db, 0, &mut visit).map(drop),

@@ -1,5 +1,5 @@
-//! How much work an operation is, at a look: whoever applies operations keeps those that take long
-//! apart from what must not wait.
+//! Cheap estimates of an operation's work, so that slow operations can be kept away from
+//! latency-sensitive tasks.
 
 pub(crate) mod paths;
 pub(crate) mod risk;
@@ -34,22 +34,22 @@ use crate::values::rdb::payload;
 use crate::values::string;
 use crate::values::zset::{LexRange, ScoreRange, ZSet};
 
-/// Bytes that one of a packed string may stand for.
+/// Maximum expansion factor of a compressed string.
 const UNPACKED_TIMES: u64 = 88;
-/// Bytes that one of a document counts as where there are indexes: each of them files its words anew.
+/// Cost factor for document bytes when indexes exist, since each reindexes the words.
 const INDEXED_TIMES: u64 = 16;
-/// Bytes of a collection that an element, or a short operation, counts as.
+/// Cost of one element or small operation, in bytes.
 const EACH_BYTES: u64 = 100;
-/// A move of more elements counts as its whole list: measuring them would take long itself.
+/// A move of more elements counts as the whole list, since measuring it would be slow.
 const MEASURED_ELEMENTS: u64 = 4096;
-/// The pieces of a long string that a bit field may lie in. Four arguments name one.
+/// Size of the large-string chunks that one bit field may touch. Each field takes four arguments.
 const FIELD_BYTES: u64 = 36 << 10;
-/// A bit below this one lies in its key's blob.
+/// Bits below this offset are stored in the key's own blob.
 const NEAR_BITS: u64 = 8 * (15 << 10);
-/// Nodes and keys that a look at the changes of a branch goes through: a few milliseconds.
+/// Maximum nodes and keys visited when diffing a branch: a few milliseconds.
 const CHANGES_STEPS: u64 = 20_000;
 
-/// Whether an operation may take more than its encoded bytes tell.
+/// Whether an operation may cost more than its encoded size suggests.
 pub fn is_wide(op: &OpRef<'_>) -> bool {
     let (spec, argv) = (op.command.spec(), op.argv());
     op.has_staged()
@@ -61,7 +61,7 @@ pub fn is_wide(op: &OpRef<'_>) -> bool {
         }
 }
 
-/// The same of a command with such arguments, none of them staged.
+/// Like [`is_wide`], for a command without staged arguments.
 pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
     use Effort::*;
     let is_wide = match spec.effort {
@@ -76,7 +76,7 @@ pub fn is_wide_with(spec: &Spec, argv: Argv<'_>) -> bool {
         Keys | Ranks | Scores | Names | Area | Deliveries | Payload | Offset | Expired
         | Documents | Changes => true,
     };
-    // One that rolls back writes all that it keeps.
+    // A rollback rewrites all records that it preserves.
     is_wide && spec.is_write() || spec.id == CommandId::SnapshotRollback
 }
 
@@ -86,13 +86,13 @@ pub(crate) fn renames(op: &OpRef<'_>) -> bool {
 }
 
 impl Engine {
-    /// Bytes of data that an operation walks, copies or removes: roughly, and rather too many. It
-    /// looks at its keys, not at what they hold.
+    /// Returns a rough upper estimate of the bytes that an operation scans, copies or removes,
+    /// mostly from its keys' sizes.
     pub fn effort(&self, op: &OpRef<'_>) -> u64 {
         foresee(op, || self.effort_by_row(op))
     }
 
-    /// The same, but rather too few: it leaves out commands that may stop early, such as LREM.
+    /// Returns a rough lower estimate, excluding commands that may stop early, such as LREM.
     pub fn least_effort(&self, op: &OpRef<'_>) -> u64 {
         use CommandId::{BitOp, SDiffStore, SInterStore, ZDiffStore, ZInterStore};
         let (spec, argv) = (op.command.spec(), op.argv());
@@ -131,9 +131,9 @@ impl Engine {
         let given = op.argv().total_bytes() as u64;
         let own = EACH_BYTES
             + match spec.id {
-                // A piece is one plain copy, which is much faster than elements.
+                // A chunk is one plain copy, much faster than elements.
                 CommandId::InternalStage => given / 4,
-                // A value that is adopted beside a snapshot is such a copy too.
+                // Adopting a value while a snapshot exists is also a plain copy.
                 _ if spec.space.adopts_values() => given + self.staged_bytes(op) / 4,
                 _ => given + self.staged_bytes(op),
             };
@@ -150,7 +150,7 @@ impl Engine {
             .saturating_add(indexed.saturating_mul(INDEXED_TIMES))
     }
 
-    /// The part of it that the lengths of its arguments do not tell.
+    /// Returns the effort beyond what the argument lengths imply.
     pub(crate) fn effort_beyond(&self, op: &OpRef<'_>) -> u64 {
         let (spec, argv) = (op.command.spec(), op.argv());
         let number = |at: usize| argv.get(at).and_then(parse_u64);
@@ -183,7 +183,7 @@ impl Engine {
                 self.bytes_of_keys(op).min(elements(self.span(op).unwrap_or(0)))
             }
             Effort::Area => {
-                // What makes no sense the command itself answers.
+                // The command reports invalid arguments itself.
                 let (at, view) = (At { now_ms: self.store.clock_ms(), seed: 0 }, self.store.view());
                 let mut reader = ReadContext::of_view(
                     view,
@@ -203,7 +203,7 @@ impl Engine {
             }
             Effort::Documents => elements(10 * self.documents_met(op).unwrap_or(0)),
             Effort::Payload => match self.restored_bytes(op) {
-                // It cannot be restored, and may be long before that shows.
+                // The payload is invalid, but may expand a lot before that is detected.
                 0 => (argv.total_bytes() as u64 + self.staged_bytes(op)) * UNPACKED_TIMES,
                 bytes => bytes,
             },
@@ -224,12 +224,12 @@ impl Engine {
         keys_of(op.command.spec(), argv).map(bytes).fold(0, u64::saturating_add)
     }
 
-    /// The content bytes of a key and what it holds; 0 where there is none, or none that can be read.
+    /// Returns the accounted size of a key and its value; 0 if it is missing or unreadable.
     pub fn content_bytes(&self, db: Db, name: &[u8]) -> u64 {
         self.record(db, name).map_or(0, |record| Store::counted_bytes(&record))
     }
 
-    /// Damage is told by the command itself.
+    /// Looks up a record, leaving corruption for the command to report.
     pub(crate) fn record(&self, db: Db, name: &[u8]) -> Option<Record<'_>> {
         self.store.get(db, &self.store.key(name)).ok().flatten()
     }
@@ -241,7 +241,8 @@ impl Engine {
         self.store.may_have_derived() && follows()
     }
 
-    /// The keys that the branch of a merge has changed, and their bytes. Where they are many, all its keys count.
+    /// Returns the count and size of the keys that a merge's branch changed, or of all its keys if
+    /// the diff is large.
     pub(crate) fn changes_of_branch(&self, op: &OpRef<'_>) -> Option<(u64, u64)> {
         let (view, branch) =
             (self.store.view(), Db(databases::named(op.command, op.argv()).next()?.1));
@@ -260,7 +261,7 @@ impl Engine {
         })
     }
 
-    /// The bytes that the origin of a merge has in those keys.
+    /// Returns the size of the changed keys in the merge's target.
     pub(crate) fn bytes_merged_into(&self, op: &OpRef<'_>) -> Option<u64> {
         let (view, origin) = (self.store.view(), Db(op.db));
         let branch = Db(databases::named(op.command, op.argv()).next()?.1);
@@ -274,7 +275,7 @@ impl Engine {
         Some(if next.ok()? == 0 { bytes } else { view.content_bytes(origin) })
     }
 
-    /// Documents that an operation on indexes takes in or deletes.
+    /// Returns the number of documents that an index operation adds or deletes.
     fn documents_met(&self, op: &OpRef<'_>) -> Option<u64> {
         let (view, db, argv) = (self.store.view(), Db(op.db), op.argv());
         if op.command.spec().space != Space::Index || argv.len() <= 2 {
@@ -284,7 +285,7 @@ impl Engine {
         Some(State::of(&catalogue::tree(&view, db, &name).ok()?).ok()?.documents)
     }
 
-    /// The content that RESTORE makes of its payload; 0 if it will refuse that.
+    /// Returns the size of RESTORE's result; 0 if the payload is invalid.
     pub(crate) fn restored_bytes(&self, op: &OpRef<'_>) -> u64 {
         let (Some(name), Some(given)) = (op.argv().get(1), op.argv().get(3)) else { return 0 };
         let staged = op.has_staged() && op.staged(3).is_some();
@@ -296,7 +297,7 @@ impl Engine {
         let content = payload.split_last_chunk::<{ payload::FOOTER_BYTES }>();
         match content.map(|(content, _)| Survey::of(content, self.limits(), &self.store)) {
             Some(Ok(survey)) => survey.content_bytes(name.len()),
-            // It unpacks to more than the limit, so its transaction cannot be done whole.
+            // It expands beyond the limit, so its transaction cannot complete.
             Some(Err(Failure::Reply(WireError::OutOfMemory))) => {
                 Gauge::of_shard(&self.store).map_or(0, |it| it.ceiling_bytes()).saturating_add(1)
             }
@@ -320,7 +321,8 @@ impl Engine {
         walked.ok().map(|()| bytes)
     }
 
-    /// How many members a removal of a range finds; what it cannot do it answers itself.
+    /// Returns the number of members in a range removal; None if the command will fail or find no
+    /// key.
     fn span(&self, op: &OpRef<'_>) -> Option<u64> {
         let argv = op.argv();
         let (key, min, max) = (argv.get(1)?, argv.get(2)?, argv.get(3)?);

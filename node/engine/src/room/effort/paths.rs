@@ -1,4 +1,4 @@
-//! How far the paths of a write to JSON documents reach.
+//! The scope of the paths in a JSON write.
 
 use cairn_protocol::command::CommandId as Id;
 use cairn_protocol::op::OpRef;
@@ -16,7 +16,7 @@ fn paths(command: Id, argv: Argv<'_>) -> impl Iterator<Item = &[u8]> {
     (0..count).map(move |number| argv.get(first + 3 * number).unwrap_or(b"."))
 }
 
-/// Whether a command sets or deletes whole documents, so that its arguments say all about its cost.
+/// Whether a command sets or deletes whole documents, so that its arguments determine its cost.
 pub(crate) fn name_whole_documents(command: Id, argv: Argv<'_>) -> bool {
     matches!(command, Id::JsonSet | Id::JsonMSet | Id::JsonDel | Id::JsonForget)
         && paths(command, argv).all(Path::spells_root)

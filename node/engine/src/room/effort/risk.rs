@@ -1,5 +1,5 @@
-//! Whether an operation may take long, or answer much, judged by its words alone. The data would mislead: earlier
-//! operations may change them before this one is executed.
+//! Rates whether an operation may be slow or have a large reply, from its arguments alone. The data
+//! would mislead, since earlier operations may change it first.
 
 use cairn_protocol::command::spec::{Effort, KeyFlags, Reply, Space};
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -9,9 +9,9 @@ use cairn_protocol::op::{OpRef, operations};
 use super::is_wide_with;
 use crate::room::margin::forks;
 
-/// Arguments, or elements that are popped, up to which a command is short, ...
+/// Maximum arguments or popped elements of a fast command.
 const SHORT_COUNT: u64 = 1000;
-/// ... and its bytes, where they are more than copied.
+/// Maximum size of a fast command that does more than copy its arguments.
 const SHORT_BYTES: usize = 64 << 10;
 
 /// Whether a read goes through all of its database, or an index of it.
@@ -25,14 +25,14 @@ pub fn is_long_read(spec: &Spec) -> bool {
 pub struct Risk(pub u64);
 
 impl Risk {
-    /// That of a short command which answers one value. The value may be all that its database has.
+    /// A fast command that returns one value, which may be as large as its database.
     const VALUE: Risk = Risk(256);
-    /// From here on only a trial tells the time and the length of the replies.
+    /// The threshold at which duration and reply size must be measured speculatively.
     pub const LONG: Risk = Risk(1024);
-    /// So much is one turn of a tenant.
+    /// A tenant's budget per scheduling turn.
     pub const TURN: Risk = Risk(16 * Risk::LONG.0);
 
-    /// That of an operation; 0 if it is surely short.
+    /// Rates an operation; 0 if it is certainly fast.
     pub fn of(op: &OpRef<'_>) -> Risk {
         let (spec, argv) = (op.command.spec(), op.argv());
         if spec.effort == Effort::Operations {
@@ -79,7 +79,7 @@ impl Risk {
         Risk(u64::from(gives_value) * values * Risk::VALUE.0).min(Risk::LONG)
     }
 
-    /// Whether a transaction needs a trial, and none would tell its time: a trial leaves out what forks a database.
+    /// Whether a transaction needs speculative timing but cannot get it, because forks are skipped.
     pub fn defies_trial(op: &OpRef<'_>) -> bool {
         let body = op.argv().get(1).filter(|_| op.command == CommandId::InternalExec);
         let parts = || operations(body.unwrap_or_default()).flatten();

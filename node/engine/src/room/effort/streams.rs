@@ -1,4 +1,4 @@
-//! How many entries of a stream a command delivers, or changes the deliveries of.
+//! Estimates the stream entries and pending entries that a command touches.
 
 use cairn_protocol::command::{CommandId, Spec, newer};
 use cairn_protocol::number::parse_u64;
@@ -11,12 +11,13 @@ use crate::entry::engine::Engine;
 use crate::values::stream::Stream;
 use crate::values::stream::producers::Producers;
 
-/// A count up to this is taken as it is: to look at the stream costs more.
+/// Counts up to this are used as given, since inspecting the stream would cost more.
 const FEW: u64 = 16;
-/// Entries that XAUTOCLAIM claims unless it is told otherwise.
+/// XAUTOCLAIM's default COUNT.
 const CLAIMED: u64 = 100;
 
-/// Whether XADD or XTRIM may ask groups of the entries that it takes out, as it may since engine version 3.
+/// Whether XADD or XTRIM may consult consumer groups about trimmed entries (since engine version
+/// 3).
 pub(crate) fn is_newer_trim(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
         CommandId::XAdd => newer::Add::of(argv).asks_groups,
@@ -26,7 +27,8 @@ pub(crate) fn is_newer_trim(spec: &Spec, argv: Argv<'_>) -> bool {
 }
 
 impl Engine {
-    /// Those of the stream that argument `at` names; None where the command will find nothing, or damage.
+    /// Estimates the entries touched in the stream at argument `at`. None if the command will find
+    /// nothing or hit corruption.
     pub(super) fn entries_met(&self, op: &OpRef<'_>, at: usize) -> Option<u64> {
         let (argv, view) = (op.argv(), self.store.view());
         let stream = || Stream::of(&view, &self.record(Db(op.db), argv.get(at)?)?).ok();

@@ -1,4 +1,4 @@
-//! The work that indexes add to a write. The words of the write do not tell it.
+//! Estimates a write's index maintenance, which its arguments do not reveal.
 
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::spec::Space;
@@ -10,13 +10,14 @@ use super::{EACH_BYTES, renames};
 use crate::base::failure::foresee;
 use crate::entry::engine::Engine;
 
-/// A key that is renamed may have grown by so much in the same batch.
+/// Assumed growth of a renamed key earlier in the same batch.
 const UNSEEN_BYTES: u64 = 64 << 10;
-/// Taking a word out of an index costs so much more than putting it in.
+/// Cost of removing a term from an index, relative to inserting it.
 const REMOVAL_TIMES: u64 = 6;
 
 impl Engine {
-    /// The bytes of documents that indexes read for one write, rather too many. It stops counting at `enough_bytes`.
+    /// Returns an upper estimate of the document bytes that indexes read for a write. Stops
+    /// counting at `enough_bytes`.
     pub fn index_upkeep(&self, op: &OpRef<'_>, enough_bytes: u64) -> u64 {
         let (spec, argv, view) = (op.command.spec(), op.argv(), self.store.view());
         let is_hash = spec.categories.contains(Categories::HASH);

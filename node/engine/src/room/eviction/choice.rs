@@ -1,8 +1,9 @@
-//! How victims are found.
+//! Victim selection.
 //!
-//! A few are the coldest of a sample. For many, a sample tells how cold the coldest tenth of all keys is, and a hand
-//! sweeps the keys in the order of their hashes and takes all that are so cold. So no warmer key goes, and the victims
-//! are neighbours: they share the blocks that their removal copies.
+//! For a few victims, the coldest keys of a sample are taken. For many, a sample gives the
+//! threshold of the coldest tenth, and a clock hand sweeps the keys in hash order, taking all that
+//! reach it. So no warmer key is evicted, and the victims are adjacent, so their deletions copy the
+//! same blocks.
 
 use std::collections::BTreeMap;
 
@@ -16,53 +17,53 @@ use crate::entry::engine::Engine;
 use crate::keyspace::policy::EvictionPolicy;
 use crate::observe::recency::in_db;
 
-/// Keys of one choice: a few milliseconds.
+/// Maximum victims per selection: a few milliseconds.
 pub(super) const KEYS_MAX: usize = 2048;
-/// Keys that one round of sampling is to find.
+/// Maximum victims per sampling round.
 const ROUND_KEYS: u64 = 128;
-/// Databases with a root block that one round looks at.
+/// Databases with a root block sampled per round.
 const DATABASES_DRAWN: u64 = 128;
-/// The largest so many are looked at in each round.
+/// Number of largest databases included in every round.
 const LARGEST_DATABASES: usize = 16;
 /// Slots of a database.
 const SLOTS: u64 = 1 << 14;
-/// Keys that one round looks at, at most.
+/// Maximum keys sampled per round.
 const ROUND_DRAWS_MAX: u64 = 2048;
-/// Rounds in a row that may find nothing new.
+/// Consecutive empty rounds before giving up.
 const FRUITLESS_ROUNDS: u32 = 8;
-/// Keys that a choice for room looks at. Under a snapshot few keys give room, and a search for the last of them would
-/// keep a leader from its heartbeats.
+/// Maximum keys examined when selecting for pool space. With a snapshot few keys free any, and an
+/// exhaustive search would delay the leader's heartbeats.
 const FREEING_KEYS_MAX: u64 = 64 << 10;
 
-/// A draw costs as much as so many keys that lie side by side.
+/// Cost of one random sample, in sequentially scanned keys.
 const DRAW_KEYS: u64 = 8;
 
-/// So many keys are looked for even if fewer are needed. The best of one sample of five is hardly a cold key.
+/// Sample for at least this many victims, since the best of five keys is rarely cold.
 const ROUND_KEYS_LEAST: u64 = 8;
-/// From so many keys on the hand finds them.
+/// Minimum victim count for using the sweep.
 const SWEPT_KEYS_LEAST: u64 = 16;
-/// Keys of a sample that are at least as cold as the hand's victims.
+/// Number of sampled keys at or above the sweep's threshold.
 const COLD_KEYS: usize = 32;
-/// A sample serves for such a part of the hand's way around all keys, and so long at most.
+/// Resamples per full sweep, and a sample's maximum age.
 const SAMPLES_A_TURN: u64 = 4;
 const SAMPLE_LASTS_MS: u64 = 50;
-/// The hand looks at no more than so many times the keys that it usually needs.
+/// The sweep visits at most this multiple of the keys it usually needs.
 const SWEPT_TIMES: u64 = 4;
-/// If this part of a database's keys has deadlines, these are found among all keys.
+/// If at least one in this many keys has a TTL, volatile keys are found by sampling all keys.
 const EXPIRING_PART: u64 = 4;
 
-/// The age of one in so many victims is noted.
+/// The idle time of one in this many victims is recorded.
 const TIMED_PART: usize = 8;
 
-/// The score of a key that nobody will miss.
+/// The score of an expired key.
 const EXPIRED: u64 = u64::MAX;
 
-/// A key that may go.
+/// An eviction candidate.
 struct Candidate<'a> {
     db: Db,
     hash: u64,
     record: Record<'a>,
-    /// The higher, the sooner it goes; what decides between equals comes second.
+    /// Score and tiebreaker; higher is evicted first.
     score: (u64, u64),
 }
 
@@ -93,7 +94,7 @@ impl Engine {
         choice.find_databases()?;
         match rules.policy {
             EvictionPolicy::NoEviction => {}
-            // Those whose places would be free may have the last deadlines of all.
+            // When space must be freed, the only useful keys may be those that expire last.
             EvictionPolicy::VolatileTtl if !must_free && !choice.is_sampled => {
                 choice.by_deadline();
             }
@@ -107,36 +108,36 @@ impl Engine {
     }
 }
 
-/// Among which keys a choice is made.
+/// The keys to select from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Among {
-    /// All but those of tenants. The table has so many that may go.
+    /// All non-tenant keys, with the number of evictable ones in the database table.
     Shared(u64),
-    /// Those of this database's family.
+    /// The keys of this database's family.
     Family(Db),
 }
 
-/// A database that has keys which may go.
+/// A database with evictable keys.
 #[derive(Clone, Copy)]
 struct Source {
     db: Db,
-    /// The number of databases that it stands for.
+    /// The number of databases that it represents in the sample.
     weight: u64,
-    /// Its keys that may go, ...
+    /// Number of evictable keys.
     population: u64,
-    /// ... and all of them.
+    /// Total number of keys.
     keys: u64,
     bytes: u64,
 }
 
 impl Source {
-    /// Whether the keys that may go are so many that they are found among all.
+    /// Whether evictable keys are common enough to find by sampling all keys.
     fn is_dense(&self) -> bool {
         self.population * EXPIRING_PART >= self.keys
     }
 }
 
-/// A choice on its way.
+/// A selection in progress.
 struct Choice<'e, 'b> {
     engine: &'e Engine,
     rules: Eviction,
@@ -145,13 +146,13 @@ struct Choice<'e, 'b> {
     but: &'b Going,
     bytes: u64,
     among: Among,
-    /// Only keys go whose places will be free when they are gone.
+    /// Select only keys whose deletion frees pool space.
     must_free: bool,
     /// The databases to choose from, in order.
     databases: Vec<Source>,
-    /// There are too many to look at, so some were drawn.
+    /// The databases are a random sample, because there are too many.
     is_sampled: bool,
-    /// Keys that its samples may still look at.
+    /// Remaining budget of keys to examine.
     keys_left: u64,
     weights: BTreeMap<Db, SlotWeights<'e>>,
     victims: Victims,
@@ -172,13 +173,14 @@ impl<'e> Choice<'e, '_> {
         self.victims.add(*db, *hash, record, self.freed_bytes(*db, record));
     }
 
-    /// The content that goes with a key. A document takes its share of the indexes along, which may be most of it.
+    /// Returns the bytes freed by evicting a key, including its share of the indexes, which may
+    /// dominate.
     fn freed_bytes(&self, db: Db, record: &Record<'_>) -> u64 {
         let (store, bytes) = (&self.engine.store, Store::counted_bytes(record));
         if record.ty() == Type::Artifact && db.is_of_tenant() {
             return bytes + record.file_bytes();
         }
-        // Before the fourth engine a write is refused if its victims free less than was thought.
+        // Before engine version 4, a write is rejected if its victims free less than estimated.
         if record.ty() == Type::String || !store.may_have_derived() || !store.has_fourth_engine() {
             return bytes;
         }
@@ -190,7 +192,7 @@ impl<'e> Choice<'e, '_> {
         bytes + (share * view.content_bytes(db.derived()) as f64) as u64
     }
 
-    /// Finds the databases to choose from, or draws some of them anew.
+    /// Lists the candidate databases, or resamples them.
     fn find_databases(&mut self) -> Result<(), StoreError> {
         let view = self.engine.store.view();
         let (totals, mut found) = (view.totals(), Vec::new());
@@ -213,9 +215,9 @@ impl<'e> Choice<'e, '_> {
             })?;
         }
         let weight = if self.is_sampled { count / found.len().max(1) as u64 } else { 1 };
-        // Keys of a snapshot cannot go, and those that a branch has inherited do not count.
+        // Snapshot keys cannot be evicted, and a branch's inherited keys are not counted.
         found.retain(|db| view.tally(*db).is_ok_and(|tally| tally.bytes > 0));
-        // A snapshot on its way here is made from the keys of its relatives.
+        // An incoming snapshot is built from its family's keys, so skip migrating families.
         found.retain(|db| self.engine.units.shows_family(*db));
         let is_meant = |db: &Db| !matches!(self.among, Among::Family(of) if of.family() != *db);
         let classic = Db::classic().filter(is_meant).map(|db| (db, 1));
@@ -235,8 +237,8 @@ impl<'e> Choice<'e, '_> {
         Ok(())
     }
 
-    /// The databases with the most keys that may go, as far as they have been found: a draw would miss one among
-    /// thousands. Each call looks at some more, and on until it has one.
+    /// Returns the databases with the most evictable keys found so far, which sampling would miss
+    /// among thousands. Each call scans further, at least until it has one.
     fn largest_databases(&self) -> Result<Vec<Db>, StoreError> {
         let view = self.engine.store.view();
         let (cursor, largest) = &mut *self.engine.recency.largest().lock();
@@ -260,7 +262,7 @@ impl<'e> Choice<'e, '_> {
         Ok(largest.clone())
     }
 
-    /// Keys of a database that may go.
+    /// Counts a database's evictable keys.
     fn population(&self, db: Db) -> u64 {
         if db.is_of_tenant() && matches!(self.among, Among::Shared(_)) {
             return 0;
@@ -272,7 +274,7 @@ impl<'e> Choice<'e, '_> {
         }
     }
 
-    /// The nearest deadlines of all databases, in order.
+    /// Selects keys across all databases in expiry order.
     fn by_deadline(&mut self) {
         let view = self.engine.store.view();
         let in_order = |Source { db, .. }: &Source| {
@@ -293,7 +295,7 @@ impl<'e> Choice<'e, '_> {
         }
     }
 
-    /// Keys that are looked at for each that goes.
+    /// Returns the number of keys sampled per victim.
     fn samples(&self) -> usize {
         match self.rules.policy {
             EvictionPolicy::AllKeysRandom | EvictionPolicy::VolatileRandom => 1,
@@ -301,7 +303,7 @@ impl<'e> Choice<'e, '_> {
         }
     }
 
-    /// Sweeps for the keys that are needed, if they are many. It may find fewer.
+    /// Selects by sweeping if many victims are needed. May find too few.
     fn by_hand(&mut self) -> Result<(), StoreError> {
         let wanted = self.keys_wanted().min(KEYS_MAX as u64);
         if matches!(self.among, Among::Family(_))
@@ -329,7 +331,7 @@ impl<'e> Choice<'e, '_> {
             hand.keys_left = keys / SAMPLES_A_TURN;
         }
         while !self.is_enough() {
-            // Cold keys may be far shorter than others, and then more of them are needed.
+            // Cold keys may be much smaller than average, so more may be needed.
             if swept >= (wanted + self.victims.len() as u64).min(KEYS_MAX as u64) * each {
                 hand.keys_left = 0;
                 break;
@@ -348,7 +350,7 @@ impl<'e> Choice<'e, '_> {
             hand.at = match next {
                 Ok(0) => (db.0.wrapping_add(1), 0),
                 Ok(next) => (db.0, next),
-                // The rest of its slot is passed over with the damage.
+                // On corruption, skip the rest of the slot.
                 Err(StoreError::Corrupt(_)) => {
                     (db.0, ((cursor >> CURSOR_HASH_BITS) + 1) << CURSOR_HASH_BITS)
                 }
@@ -368,8 +370,7 @@ impl<'e> Choice<'e, '_> {
         Ok(())
     }
 
-    /// Round by round: looks at `samples` times as many keys as are still needed, and takes as many
-    /// as are needed, the best first.
+    /// Selects in rounds: samples `samples` keys per victim still needed and takes the coldest.
     fn by_samples(&mut self) -> Result<(), StoreError> {
         let mut fruitless = 0;
         while !self.is_enough() && fruitless < FRUITLESS_ROUNDS && self.keys_left > 0 {
@@ -397,14 +398,14 @@ impl<'e> Choice<'e, '_> {
         Ok(())
     }
 
-    /// How many keys are still needed, were they of middling size.
+    /// Estimates the victims still needed from the average key size.
     fn keys_wanted(&self) -> u64 {
         let sum = |of: fn(&Source) -> u64| self.databases.iter().map(of).sum::<u64>();
         let mean = (sum(|it| it.bytes) / sum(|it| it.keys).max(1)).max(1);
         (self.bytes - self.victims.bytes()).div_ceil(mean).max(1)
     }
 
-    /// About `count` keys that may go, and whether those are all there are.
+    /// Returns about `count` evictable keys, and whether that is all of them.
     fn candidates(&mut self, count: u64) -> Result<(Vec<Candidate<'e>>, bool), StoreError> {
         let sources = self.databases.clone();
         let total: u64 = sources.iter().map(|it| it.population * it.weight).sum();
@@ -417,7 +418,7 @@ impl<'e> Choice<'e, '_> {
             found.retain(|candidate| self.may_go(candidate));
             return Ok((found, !self.is_sampled));
         }
-        // A draw finds nothing where what it falls on cannot be read, or may not go.
+        // A draw fails if it hits an unreadable or non-evictable key.
         for _ in 0..count.saturating_mul(EXPIRING_PART) {
             if found.len() as u64 >= count || self.keys_left == 0 {
                 break;
@@ -445,7 +446,7 @@ impl<'e> Choice<'e, '_> {
             && (!self.must_free || self.engine.store.frees_room(candidate.db)(&candidate.record))
     }
 
-    /// All keys of a database that may go.
+    /// Collects all of a database's evictable keys.
     fn walk(&mut self, db: Db, found: &mut Vec<Candidate<'e>>) -> Result<(), StoreError> {
         if self.rules.policy.only_expiring() {
             let store = &self.engine.store;
@@ -457,7 +458,7 @@ impl<'e> Choice<'e, '_> {
         self.scan(db, found)
     }
 
-    /// A key that may go, from the slot of the one with that rank.
+    /// Samples an evictable key from the slot of the key at `rank`.
     fn sample(
         &mut self,
         source: &Source,
@@ -472,7 +473,7 @@ impl<'e> Choice<'e, '_> {
         let cursor = slot | self.draws.bits() >> (u64::BITS - CURSOR_HASH_BITS);
         self.keys_left = self.keys_left.saturating_sub(DRAW_KEYS);
         if self.must_free && is_dense {
-            // Such keys may be rare, so all neighbours are looked at. After damage the next draw falls elsewhere.
+            // Such keys may be rare, so check all neighbours. On corruption, rely on the next draw.
             let frees_room = store.frees_room(db);
             let _ = view.sweep(db, cursor, |hash, record| {
                 self.keys_left = self.keys_left.saturating_sub(1);
@@ -482,13 +483,13 @@ impl<'e> Choice<'e, '_> {
         }
         let listed = if is_dense { None } else { view.deadline(db, rank).ok().flatten() };
         let mut drawn = listed.and_then(|listed| view.key_of(&listed).ok());
-        // The first keys follow the last one.
+        // Wrap around to the first key.
         for cursor in [cursor, 0] {
             if drawn.is_some() {
                 break;
             } else if is_dense {
                 match view.sample(db, cursor) {
-                    // The next draw falls elsewhere.
+                    // Rely on the next draw.
                     Err(StoreError::Corrupt(_)) => return Ok(()),
                     seen => drawn = seen?,
                 }
@@ -517,7 +518,7 @@ impl<'e> Choice<'e, '_> {
             });
             match walked {
                 Err(StoreError::Corrupt(_)) if slot + 1 < SLOTS => {
-                    // The keys behind the damage in its slot are passed over with it.
+                    // On corruption, skip the rest of the slot.
                     slot += 1;
                     from = slot << CURSOR_HASH_BITS;
                 }
@@ -530,7 +531,7 @@ impl<'e> Choice<'e, '_> {
         Candidate { db, hash, record, score: self.score(in_db(db, hash), &record, self.now_ms) }
     }
 
-    /// A key's score, with the age that its last use had at `aged_ms`.
+    /// Returns a key's score, using its idle time as of `aged_ms`.
     #[inline]
     fn score(&mut self, hash: u64, record: &Record<'_>, aged_ms: u64) -> (u64, u64) {
         let score = match self.rules.policy {
@@ -543,7 +544,7 @@ impl<'e> Choice<'e, '_> {
     }
 }
 
-/// The `count` of them that go soonest, in that order.
+/// Returns the `count` highest-scoring candidates, in descending order.
 fn best(mut candidates: Vec<Candidate<'_>>, count: usize) -> Vec<Candidate<'_>> {
     let soonest = |candidate: &Candidate<'_>| std::cmp::Reverse(candidate.score);
     if count < candidates.len() {

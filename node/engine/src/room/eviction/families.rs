@@ -1,4 +1,4 @@
-//! The keys that a family of databases gives up above its own limit.
+//! Eviction from database families that exceed their own limit.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,12 @@ use cairn_store::Db;
 use crate::entry::engine::Engine;
 use crate::room::eviction::{Eviction, Going, Victims};
 
-/// Families that give up keys for one entry, at most.
+/// Maximum families evicted from per entry.
 const FAMILIES_AT_ONCE: usize = 8;
 
 impl Engine {
-    /// Keys of such families. A family is left alone while keys of it are among those that are `going`.
+    /// Selects victims from over-quota families, skipping families with evictions pending in
+    /// `going`.
     pub fn victims_of_crowded(&self, samples: usize, draw: (u64, u64), going: &Going) -> Victims {
         let losing: BTreeSet<Db> = going.iter().map(|(db, _)| db.family()).collect();
         let mut victims = Victims::default();
@@ -21,7 +22,8 @@ impl Engine {
         victims
     }
 
-    /// Keys that bring the family of a database below its limit. Damage is told by whatever next meets it.
+    /// Selects victims that bring a family below its limit. Corruption is left for a later access
+    /// to report.
     pub fn victims_of_family(&self, db: Db, samples: usize, draw: (u64, u64)) -> Victims {
         let excess = self.excess_of(db).ok().flatten();
         let Some((bytes, policy)) = excess else { return Victims::default() };

@@ -1,7 +1,7 @@
-//! What to give up when memory is full: the choice, made by whoever proposes.
+//! Eviction: the proposer selects the victims.
 //!
-//! It looks at the [record of use](crate::Recency), which is not replicated, so it is never made
-//! while applying: the keys it names go into the log, and every replica deletes just those.
+//! Selection uses unreplicated [access metadata](crate::Recency), so it never runs during apply.
+//! The victims are logged, and every replica deletes exactly those.
 
 mod choice;
 pub(crate) mod families;
@@ -18,24 +18,24 @@ use crate::keyspace::policy::EvictionPolicy;
 
 pub use self::victims::{Going, Victims};
 
-/// How to choose.
+/// Eviction settings.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Eviction {
-    /// Which keys.
+    /// The eviction policy.
     pub policy: EvictionPolicy,
-    /// How many are looked at for each that goes (`maxmemory-samples`).
+    /// Keys sampled per victim (`maxmemory-samples`).
     pub samples: usize,
 }
 
 impl Eviction {
-    /// Whether it gives up anything at all.
+    /// Whether eviction is enabled.
     pub fn is_on(&self) -> bool {
         self.policy != EvictionPolicy::NoEviction
     }
 }
 
 impl Engine {
-    /// Whether the shard has any key that this policy gives up.
+    /// Whether the shard has any key that this policy can evict.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
         let view = self.store.view();
         let has_some =
@@ -44,11 +44,11 @@ impl Engine {
             && (Db::classic().any(has_some) || self.has_victims_in_table(policy))
     }
 
-    /// Chooses keys that hold `bytes` of content at least, as far as there are such, and none of
-    /// those in `but`. Keys that cannot be read are passed over.
+    /// Selects keys totalling at least `bytes`, if possible. Skips unreadable keys and those in
+    /// `but`.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when the root of the databases is damaged.
+    /// [`StoreError::Corrupt`] if the databases' root is corrupt.
     pub fn choose_victims(
         &self,
         rules: Eviction,
@@ -59,8 +59,7 @@ impl Engine {
         self.choose_by_shares(rules, bytes, (now_ms, seed), but, false)
     }
 
-    /// The same for room in the pool itself: none is chosen that a snapshot sees, or somebody who holds a
-    /// root, for its place would not be free.
+    /// Selects victims that free pool space, skipping keys retained by a snapshot or a pinned root.
     ///
     /// # Errors
     /// As [`choose_victims`](Self::choose_victims).
@@ -74,7 +73,7 @@ impl Engine {
         self.choose_by_shares(rules, bytes, draw, but, true)
     }
 
-    /// The same among the keys of a database's family.
+    /// Selects victims within a database's family.
     pub(crate) fn choose_in_family(
         &self,
         db: Db,

@@ -1,8 +1,9 @@
-//! Whose keys a full shard evicts.
+//! Fair-share eviction among tenants.
 //!
-//! Each tenant is a party, and all other data together are one more. The largest party gives up keys, so the large
-//! ones come to equal shares and a smaller one loses nothing. A tenant's own policy says which of its keys may go.
-//! One that gives up none must not grow beyond the party that would pay for it.
+//! Each tenant is one party, and all other data forms another. The largest party is evicted from,
+//! so large ones converge to equal shares and smaller ones lose nothing. A tenant's own policy
+//! determines which of its keys are evictable. A tenant that evicts nothing may not outgrow the
+//! party that would be evicted in its place.
 
 use cairn_protocol::database;
 use cairn_store::{Db, StoreError};
@@ -14,21 +15,23 @@ use crate::entry::engine::Engine;
 use crate::keyspace::policy::EvictionPolicy;
 use crate::keyspace::tenants::{Size, TenantNotes, rules_of_all};
 
-/// The tenants that one choice looks at.
+/// Maximum tenants considered per selection.
 const TENANTS_AT_ONCE: usize = 256;
-/// A shard that evicts counts as full with less room than this, since it evicts ahead of need.
+/// An evicting shard counts as full below this headroom, since it evicts ahead of need.
 const FULL_WITHIN_BYTES: u64 = 512 << 10;
 
 impl Engine {
-    /// Whether a database with a root block has a key that the shard may evict. The next choice tells of damage.
+    /// Whether a database with a root block has an evictable key. The next selection reports any
+    /// corruption.
     pub(super) fn has_victims_in_table(&self, policy: EvictionPolicy) -> bool {
         self.tenant_sizes()
             .is_ok_and(|it| !it.evictable.is_empty() || self.shared_keys(&it, policy) > 0)
     }
 
-    /// Whether more data of a tenant would cost a smaller party its keys. The next choice tells of damage.
+    /// Whether a tenant's growth would evict a smaller party's keys. The next selection reports any
+    /// corruption.
     pub fn is_above_share(&self, tenant: Db) -> bool {
-        // Sizes are known from the first eviction on, and never to a stand-in.
+        // Sizes are tracked only after the first eviction, and never in a read snapshot.
         if !self.evicts()
             || self.room.tenants.lock().resized.is_none()
             || self.store.room_for(FULL_WITHIN_BYTES)
@@ -77,14 +80,14 @@ impl Engine {
         Ok(parties)
     }
 
-    /// The data that are no tenant's. Users and stages are nobody's keys.
+    /// Returns the size of non-tenant keys, excluding user records and staged data.
     fn shared_bytes(&self, notes: &TenantNotes) -> u64 {
         let view = self.store.view();
         let classic_bytes: u64 = Db::classic().map(|db| view.whole_bytes(db)).sum();
         (classic_bytes + view.totals().bytes).saturating_sub(notes.sum.bytes)
     }
 
-    /// The keys in the table that may go and are no tenant's.
+    /// Counts the evictable non-tenant keys in the database table.
     fn shared_keys(&self, notes: &TenantNotes, policy: EvictionPolicy) -> u64 {
         let totals = self.store.view().totals();
         match policy.only_expiring() {
@@ -130,7 +133,7 @@ impl Engine {
         Ok(notes)
     }
 
-    /// A tenant's size, and whether its policy lets any key go.
+    /// Returns a tenant's size and whether it has evictable keys.
     fn size_of_tenant(&self, db: Db) -> Result<(Size, bool), StoreError> {
         let (view, policy) = (self.store.view(), self.policy_of(db)?);
         let (mut size, mut has_victims) = (Size::default(), false);

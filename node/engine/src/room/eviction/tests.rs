@@ -24,7 +24,7 @@ fn evict(bench: &mut Bench, victims: &Victims) -> u32 {
     evicted
 }
 
-/// Keys `old:n` and, ten seconds later, `new:n`; every other one has a deadline.
+/// Creates keys `old:n` and, ten seconds later, `new:n`. Every other key has a TTL.
 fn filled(policy: EvictionPolicy) -> Bench {
     let mut bench = Bench::new();
     bench.engine.recency.set_policy(policy.recency());
@@ -114,7 +114,7 @@ fn what_was_used_last_stays() {
     }
 }
 
-/// They lie together in one hash slot of 16384, and a draw falls on any.
+/// All keys share one of the 16384 hash slots, and sampling must reach any of them.
 #[test]
 fn keys_with_one_tag_are_all_looked_at() {
     let mut bench = Bench::new();

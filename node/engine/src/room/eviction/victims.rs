@@ -1,4 +1,4 @@
-//! The keys that a choice has come to, and the operations that delete them.
+//! Selected victims and the operations that delete them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -7,10 +7,10 @@ use cairn_store::{Db, Record};
 
 use crate::commands::internal::{encode_evict, runs_of_names};
 
-/// Keys on their way out, by database and hash.
+/// Keys being evicted, by database and hash.
 pub type Going = HashSet<(Db, u64), BuildHasherDefault<Hashed>>;
 
-/// Mixes words of which one is a keyed hash already.
+/// A cheap hasher for values that already contain a keyed hash.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Hashed(u64);
 
@@ -28,23 +28,23 @@ impl Hasher for Hashed {
     }
 }
 
-/// Keys that are to go.
+/// Keys selected for eviction.
 #[derive(Debug, Default)]
 pub struct Victims {
-    /// The databases in which keys without a deadline may go too.
+    /// The databases in which keys without a TTL may be evicted too.
     of_all_keys: BTreeSet<Db>,
     pub(super) names: Vec<(Db, Vec<u8>)>,
-    /// In the same order, their hashes and the content that goes with each.
+    /// Each victim's database, hash and size, parallel to `names`.
     counted: Vec<(Db, u64, u64)>,
     /// Their databases and hashes.
     hashes: Going,
-    /// Content that goes with them.
+    /// Total bytes freed.
     bytes: u64,
-    /// For how long some of them were not used, together, and how many those are.
+    /// Sum and count of the sampled idle times.
     pub(super) idle: (u64, u64),
 }
 
-/// Keys of one operation: some hundred microseconds under the lock.
+/// Keys per operation: a few hundred microseconds under the lock.
 const KEYS_AT_ONCE: usize = 64;
 
 impl Victims {
@@ -53,17 +53,17 @@ impl Victims {
         self.names.is_empty()
     }
 
-    /// How many they are.
+    /// Returns the number of victims.
     pub fn len(&self) -> usize {
         self.names.len()
     }
 
-    /// Content that goes with them.
+    /// Returns the bytes that eviction frees.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// For how long they were not used, on average.
+    /// Returns the victims' average idle time.
     pub fn idle_ms(&self) -> u64 {
         self.idle.0 / self.idle.1.max(1)
     }
@@ -73,12 +73,12 @@ impl Victims {
         &self.hashes
     }
 
-    /// The same.
+    /// Converts into the keys' databases and hashes.
     pub fn into_hashes(self) -> Going {
         self.hashes
     }
 
-    /// Those of `others` too.
+    /// Merges in `others`.
     pub fn join(&mut self, others: Victims) {
         if self.is_empty() {
             *self = others;
@@ -96,7 +96,8 @@ impl Victims {
         self.sort();
     }
 
-    /// Ends a choice: its keys go whether they have a deadline by then or not, unless `only_expiring`.
+    /// Finishes a selection. With `only_expiring`, victims that lose their TTL before apply are
+    /// spared.
     pub(super) fn close(&mut self, only_expiring: bool) {
         self.sort();
         if !only_expiring {
@@ -106,7 +107,7 @@ impl Victims {
     }
 
     fn sort(&mut self) {
-        // Both keep the order within a database.
+        // Both sorts are stable, so the lists stay parallel.
         self.names.sort_by_key(|(db, _)| *db);
         self.counted.sort_by_key(|(db, ..)| *db);
     }
@@ -129,7 +130,7 @@ impl Victims {
     }
 
     pub(super) fn add(&mut self, db: Db, hash: u64, record: &Record<'_>, bytes: u64) {
-        // One that cannot be read cannot be named.
+        // An unreadable key cannot be named in an operation.
         let Ok(name) = record.key() else { return };
         if self.hashes.insert((db, hash)) {
             self.bytes += bytes;

@@ -7,7 +7,7 @@ use crate::index::definition::{Definition, Field, Kind};
 use crate::search::part::Facts;
 
 impl Facts {
-    /// Takes in the figures of another shard.
+    /// Adds another shard's statistics.
     pub(super) fn add(mut self, other: Facts) -> Facts {
         self.state.documents += other.state.documents;
         self.state.failures += other.state.failures;
@@ -100,7 +100,7 @@ pub(super) fn write(definition: &Definition, facts: &Facts, w: &mut Writer<'_>) 
     w.bulk(left_out.map_or(b"N/A", |(_, key)| key));
 }
 
-/// Names the fields whose searches would be several times as fast if they were approximate, unless their author has chosen.
+/// Suggests APPROXIMATE for large vector fields that do not set it explicitly.
 fn advice(definition: &Definition, facts: &Facts) -> Option<String> {
     const VECTORS_MIN: u64 = 20_000;
     let fields = || {
@@ -108,7 +108,8 @@ fn advice(definition: &Definition, facts: &Facts) -> Option<String> {
     };
     let open = fields().filter(|field| field.described.is_approximate.is_none());
     let names = Vec::from_iter(open.map(|field| String::from_utf8_lossy(&field.name)));
-    // Shards count the vectors of all fields together. A field that has chosen is taken to have one in each document.
+    // Vectors are counted across all fields. Assume one per document for each field that sets
+    // APPROXIMATE.
     let chosen = (fields().count() - names.len()) as u64 * facts.state.documents;
     (!names.is_empty() && facts.vectors >= chosen + VECTORS_MIN).then(|| {
         let name = names.join("' or '");
@@ -119,7 +120,8 @@ fn advice(definition: &Definition, facts: &Facts) -> Option<String> {
     })
 }
 
-/// A field as clients read it back into a schema: pairs, then words alone. RESP3 keeps the words apart.
+/// Writes a field so that clients can rebuild the schema: pairs, then flags, which RESP3 lists
+/// separately.
 fn attribute(field: &Field, w: &mut Writer<'_>) {
     let mut pairs: Vec<(&str, Vec<u8>)> = vec![
         ("identifier", field.path.clone()),

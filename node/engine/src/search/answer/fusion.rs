@@ -1,4 +1,4 @@
-//! FT.HYBRID: one list of the documents that the text and the vector have found.
+//! FT.HYBRID: fuses the text and vector results.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::query::pipeline::set;
 use crate::search::part::{Found, Hit};
 use crate::search::request::{Fusion, Method};
 
-/// Leaves the documents of both searches as the hits, each once and with its fused score, the best first.
+/// Replaces the hits with the union of both searches, sorted by fused score.
 pub(super) fn fuse(fusion: &Fusion<'_>, all: &mut Found, budget: &mut Budget) -> Outcome {
     let (mut by_text, mut by_vector) =
         (std::mem::take(&mut all.hits), std::mem::take(&mut all.neighbours));

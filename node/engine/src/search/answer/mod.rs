@@ -1,4 +1,5 @@
-//! One reply of the parts of all shards. A lone shard's part takes the same way, so its reply is the same.
+//! Merges the shards' partial results into one reply. A single shard uses the same path, so its
+//! reply is identical.
 
 mod facts;
 mod fusion;
@@ -18,13 +19,13 @@ use crate::index::definition::Definition;
 use crate::query::budget::Budget;
 use crate::query::pipeline::{Rows, compare, set};
 
-/// The circumstances in which a reply is made.
+/// Context for building a reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     pub(crate) budget: Budget,
-    /// Samples are drawn from this.
+    /// Seed for random sampling.
     pub(crate) seed: u64,
-    /// The time since the request came; 0 where nobody has a clock.
+    /// Time since the request arrived; 0 without a clock.
     pub(crate) elapsed_ms: f64,
 }
 
@@ -100,7 +101,7 @@ fn documents(
     Ok(None)
 }
 
-/// The documents of all shards as one shard would have found them. The parts keep their figures.
+/// Merges the shards' hits as if one shard had found them. `parts` keep their statistics.
 fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
     let mut all = Found::default();
     for part in parts {
@@ -124,7 +125,7 @@ fn joined(parts: &mut [Found], scorer: Scorer) -> Found {
     all
 }
 
-/// Leaves the documents that FT.SEARCH lists. Equal ones keep the order of their shards, so pages do not overlap.
+/// Sorts and applies FT.SEARCH's LIMIT. Ties keep shard order, so that pages do not overlap.
 fn page(listing: &Listing<'_>, all: &mut Found) {
     match listing.sort_by {
         Some((_, is_descending)) => {

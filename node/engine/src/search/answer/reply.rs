@@ -42,7 +42,7 @@ pub(super) fn listing(listing: &Listing<'_>, all: &Found, w: &mut Writer<'_>) {
     }
 }
 
-/// The beginning of a reply with so many results. In RESP2 each of them is `each` elements.
+/// Writes the reply header. In RESP2, every result takes `each` elements.
 fn begin(total: u64, results: usize, each: usize, w: &mut Writer<'_>) {
     if w.proto() == Proto::Resp2 {
         w.array(1 + results * each);
@@ -93,7 +93,7 @@ fn value(property: &Value, w: &mut Writer<'_>) {
     }
 }
 
-/// Writes a reply, and for FT.PROFILE the work of each shard behind it.
+/// Writes a reply, followed by per-shard statistics for FT.PROFILE.
 pub(super) fn profiled(
     parts: Option<&[Found]>,
     elapsed_ms: f64,
@@ -134,7 +134,7 @@ pub(super) fn profiled(
     w.double(elapsed_ms);
 }
 
-/// The finished rows of an aggregation that its client has yet to take. They hold nothing of the pool.
+/// An aggregation's rows that the client has yet to fetch. They pin nothing in the pool.
 #[derive(Debug)]
 pub struct Pages {
     rows: VecDeque<Row>,
@@ -144,7 +144,7 @@ pub struct Pages {
 
 impl Pages {
     pub(super) fn new(mut rows: Vec<Row>, total: usize, paging: Option<Paging>) -> Pages {
-        // A LIMIT leaves the room of all matches, which no bound would count.
+        // After LIMIT the vector keeps its full capacity, which no budget counts.
         rows.shrink_to_fit();
         Pages { rows: rows.into(), total, paging }
     }
@@ -159,7 +159,7 @@ impl Pages {
         self.paging.map_or(0, |paging| paging.idle_ms)
     }
 
-    /// Whether the next page is the last; it has `count` rows, or as many as the aggregation said.
+    /// Whether the next page is the last. `count` overrides the aggregation's page size.
     pub fn ends_with(&self, count: Option<usize>) -> bool {
         self.rows.len() <= self.page_len(count)
     }
@@ -168,7 +168,7 @@ impl Pages {
         count.or(self.paging.map(|paging| paging.count)).unwrap_or(usize::MAX)
     }
 
-    /// Writes the next page, and the cursor that goes on behind it: `cursor`, or 0 behind the last row.
+    /// Writes the next page and `cursor`, or 0 after the last row.
     pub fn write_page(&mut self, count: Option<usize>, cursor: i64, w: &mut Writer<'_>) {
         let is_last = self.ends_with(count);
         w.array(2);

@@ -1,4 +1,4 @@
-//! Words and tags that fit a pattern: the different ones of an index are gone through, once in each run.
+//! Expands patterns to terms and tags by scanning each run's distinct entries.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,12 @@ use crate::query::syntax::ast::{Kind, Node, TagValue};
 use crate::query::text::fuzzy::Fuzzy;
 use crate::query::text::wildcard::Pattern;
 
-/// The least byte that a word begins with. Below it stand the stems.
+/// The smallest first byte of a word. Stems sort below it.
 const FIRST_OF_WORDS: u8 = 2;
-/// Words of 64 bits that a pattern moves in one small step.
+/// 64-bit words of pattern state updated per budget step.
 const WORDS_A_STEP: u64 = 4;
 
-/// The words that a part of a query means, among those with the right beginning.
+/// A predicate on the words that have a pattern's literal prefix.
 enum Meant<'a> {
     All,
     Ending(&'a [u8]),
@@ -29,7 +29,7 @@ enum Meant<'a> {
 }
 
 impl Meant<'_> {
-    /// Whether a word is one of them. The budget holds its bytes then.
+    /// Whether a word matches. A match's bytes are charged to the budget.
     fn takes(&mut self, word: &[u8], budget: &mut Budget) -> Outcome<bool> {
         let len = word.len() as u64;
         budget.step(match self {
@@ -53,7 +53,7 @@ impl Meant<'_> {
 type Fitting<'a> = BTreeMap<Vec<u8>, Vec<(u8, Block<'a>)>>;
 
 impl<'a> Evaluation<'a> {
-    /// The terms that a part of a query looks for; not those that it rules out.
+    /// Returns a node's terms, excluding negated ones.
     pub(crate) fn terms_in(&mut self, node: &Node) -> Outcome<Vec<Vec<u8>>> {
         self.charge(1)?;
         match &node.kind {
@@ -71,7 +71,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// The terms that a pattern of a query means.
+    /// Returns the terms that match a pattern.
     pub(super) fn expand(&mut self, kind: &Kind) -> Outcome<Vec<Vec<u8>>> {
         let (mut beginning, mut meant) = match kind {
             Kind::Prefix(prefix) => (prefix.clone(), Meant::All),
@@ -100,7 +100,7 @@ impl<'a> Evaluation<'a> {
         Ok(found.into_iter().map(keep).collect())
     }
 
-    /// The tags of a field that a pattern of a query means.
+    /// Returns a field's tags that match a pattern.
     pub(crate) fn expand_tags(&mut self, field: usize, value: &TagValue) -> Outcome<Vec<Vec<u8>>> {
         let (beginning, mut meant) = match value {
             TagValue::Suffix(end) => (Vec::new(), Meant::Ending(end)),
@@ -118,7 +118,7 @@ impl<'a> Evaluation<'a> {
         Ok(found.into_keys().map(|tag| read_word(&tag)).collect())
     }
 
-    /// The words that `takes`, as names have them, among those of the lists that begin so.
+    /// Returns the encoded words accepted by `takes`, among the lists with this prefix.
     fn fitting(
         &mut self,
         beginning: &[u8],

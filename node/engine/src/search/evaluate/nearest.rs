@@ -1,4 +1,4 @@
-//! The documents whose vectors are nearest to that of a query.
+//! Nearest-neighbour search.
 
 mod approximate;
 
@@ -22,9 +22,9 @@ const BATCH: usize = 4096;
 /// Keys that are fetched together from memory, and from a disk.
 const FETCHED: usize = 8;
 const FETCHED_FROM_DISK: usize = 64;
-/// Waiting for a disk costs as much as so many elements. It is more than a query may do under the shard's lock.
+/// Cost of a disk read, in elements. It exceeds the budget under the shard's lock.
 const DISK_WORK: u64 = 1024;
-/// Seeking one code costs as much as passing over so many.
+/// Cost of seeking one code, in scanned codes.
 const SEEK: u64 = 64;
 /// Dimensions that count as one element of an index.
 const DIMENSIONS_AN_ELEMENT: usize = 128;
@@ -52,7 +52,7 @@ pub(crate) struct Reach {
     count: u64,
     radius: Option<f64>,
     ef_runtime: Option<u64>,
-    /// The query asks for a look at all vectors, also in an approximate field.
+    /// The query forces exact search, even in an approximate field.
     is_exact: bool,
 }
 
@@ -90,16 +90,16 @@ impl PartialEq for Near {
 
 impl Eq for Near {}
 
-/// A search that is under way.
+/// A search in progress.
 struct Neighbours<'a> {
     field: &'a Field,
     probe: &'a Probe,
     reach: Reach,
     /// The nearest so far, the farthest of them on top.
     best: BinaryHeap<Near>,
-    /// Documents that may be nearer than those, each with the least distance that its code allows.
+    /// Documents that may be nearer, each with a lower bound on its distance.
     candidates: Vec<Near>,
-    /// No document that is farther away is wanted.
+    /// The current distance cutoff.
     limit: f64,
     /// Work that has yet to be charged.
     work: u64,
@@ -131,13 +131,13 @@ impl<'a> Neighbours<'a> {
         if self.best.len() as u64 == self.reach.count
             && let Some(farthest) = self.best.peek()
         {
-            // A distance that is no number lowers no limit.
+            // A NaN distance leaves the cutoff unchanged.
             self.limit = self.limit.min(farthest.distance);
         }
     }
 }
 
-/// Shows `visit` an element's bytes; only those of thousands of dimensions are copied for that.
+/// Calls `visit` with an element's bytes, copying only elements with thousands of dimensions.
 #[inline]
 fn with_bytes<T>(element: Element<'_>, visit: impl FnOnce(&[u8]) -> T) -> cairn_store::Result<T> {
     match element.as_inline() {
@@ -282,14 +282,14 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    /// Takes off the candidates whose keys are fetched together.
+    /// Takes the next batch of candidates to prefetch.
     fn next_candidates<'c>(&self, rest: &mut &'c [Near], limit: f64) -> Option<&'c [Near]> {
         let most = if self.view.is_paged() { FETCHED_FROM_DISK } else { FETCHED };
         let count = rest.iter().take(most).take_while(|near| near.distance <= limit).count();
         rest.split_off(..count).filter(|some| !some.is_empty())
     }
 
-    /// Lets the waits for the vectors of these keys overlap.
+    /// Prefetches these keys' vectors, so that their latencies overlap.
     fn fetch(&mut self, keys: impl Iterator<Item = &'a [u8]>, field: &Field) -> Outcome {
         let (view, db) = (self.view, self.db);
         if !view.is_paged() {

@@ -1,14 +1,14 @@
-//! Whether words stand near each other in one field of a document.
+//! Proximity checks within one field of a document.
 //!
-//! `places` has the ascending places of each different word. `order` has the words as the query has them, each as its
-//! number in `places`.
+//! `places` holds each distinct word's ascending positions. `order` lists the query's words as
+//! indexes into `places`.
 
 use std::collections::BTreeMap;
 
 use crate::base::failure::Outcome;
 use crate::query::budget::Budget;
 
-/// Whether the words stand in this order, with at most `slop` others between the first and the last.
+/// Whether the words occur in order, with at most `slop` others between the first and the last.
 pub(super) fn stand_in_order(
     places: &[impl AsRef<[u32]>],
     order: &[usize],
@@ -27,7 +27,7 @@ pub(super) fn stand_in_order(
         let mut place = start;
         for (before, &word) in (1..).zip(rest) {
             budget.charge(1)?;
-            // A later start has no earlier place for this word.
+            // A later start cannot find this word either.
             let Some(next) = place_from(word, place + 1) else { return Ok(false) };
             place = next;
             if place - start > before + slop {
@@ -40,8 +40,9 @@ pub(super) fn stand_in_order(
     Ok(false)
 }
 
-/// Whether the words stand in any order within a window that has room for `slop` others. The window must have each word
-/// as often as the query has, and as many different places as the query has words.
+/// Whether the words occur in any order in a window with at most `slop` others. The window must
+/// contain each word as often as the query does, at as many distinct positions as the query has
+/// words.
 pub(super) fn stand_together(
     places: &[impl AsRef<[u32]>],
     order: &[usize],
@@ -51,7 +52,7 @@ pub(super) fn stand_together(
     let count: usize = places.iter().map(|word| word.as_ref().len()).sum();
     budget.charge((order.len() + count) as u64)?;
     budget.may_hold((count * size_of::<(u32, u32)>()) as u64)?;
-    // Words with the same places, such as two forms of one stem, are one word.
+    // Words with identical positions, such as two forms of one stem, count as one.
     let mut firsts = BTreeMap::new();
     let same: Vec<usize> = places
         .iter()
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
     use crate::base::seed::Draws;
 
-    /// Tries every way to give each word of the query a place of its own.
+    /// Tries every assignment of distinct positions to the query's words.
     fn can_choose(
         text: &[usize],
         rest: &[usize],

@@ -1,13 +1,13 @@
-//! Sets of documents: how one is made of postings, and where a document stands in one.
+//! Document sets: building them from postings, and rank lookup.
 
 use roaring::RoaringBitmap;
 
 use crate::index::postings::Number;
 use crate::index::runs::{Block, Column, POSTINGS_MAX};
 
-/// Blocks that wait to be put into a set.
+/// Maximum blocks buffered before a flush.
 const WAITING_MAX: usize = 1 << 13;
-/// A bit for each number of a range costs less than sorting or searching, if there is a document among so many.
+/// A bitmap beats sorting or searching if at least one in this many IDs is present.
 const SPREAD_MAX: usize = 256;
 
 /// Gathers documents that come in any order.
@@ -67,14 +67,14 @@ impl<'a> Union<'a> {
     }
 }
 
-/// Documents in ascending order, each found by its number at once.
+/// Sorted document IDs with fast rank lookup.
 pub(crate) struct Ranked {
     pub(crate) numbers: Vec<Number>,
-    /// For each eight numbers from the first on, the documents before them and a bit for each. A sparse set has none.
+    /// For each eight IDs, the rank of the first and a presence bitmap. Empty for a sparse set.
     eights: Vec<(u32, u8)>,
 }
 
-/// The bits that each byte has. A processor's own instruction for that cannot be relied on.
+/// Population count per byte, since the CPU instruction may be unavailable.
 const ONES: [u8; 256] = {
     let (mut ones, mut byte) = ([0; 256], 0);
     while byte < ones.len() {
@@ -101,8 +101,8 @@ impl Ranked {
         Ranked { numbers, eights }
     }
 
-    /// Leaves those postings of a block that are of these documents: the place of each among them, and its frequency.
-    /// Few documents leave most blocks packed.
+    /// Intersects a block with this set, returning each match's rank and frequency. Blocks without
+    /// overlap are not decoded.
     #[inline]
     pub(crate) fn meet<'c>(
         &self,
@@ -128,7 +128,7 @@ impl Ranked {
                     .binary_search(&places[posting])
                     .map_or((0, false), |at| (at as u32, true)),
             };
-            // A branch here would often be guessed wrong.
+            // Branchless, since a branch here would often be mispredicted.
             (places[len % POSTINGS_MAX], frequencies[len % POSTINGS_MAX]) =
                 (place, frequencies[posting]);
             len += usize::from(is_there);

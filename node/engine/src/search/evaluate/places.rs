@@ -1,4 +1,4 @@
-//! Words that must stand near each other, or one behind the other.
+//! Phrase and proximity queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,16 +14,16 @@ use crate::index::runs::POSTINGS_MAX;
 use crate::query::syntax::ast::{Kind, Node};
 use crate::search::score::has_words;
 
-/// The memory that the places of a word in one document take, beside the numbers themselves.
+/// Memory overhead of one word's position list in a document.
 const PLACES_BYTES: u64 = 400;
 
-/// Where words stand in a document: in each field, in order.
+/// A word's sorted positions in each field of a document.
 type Places = BTreeMap<u8, Vec<u32>>;
-/// A word of a query: the terms that it stands for, and the fields that it is sought in.
+/// A query word: its terms and the fields to search.
 type Word = (Vec<Vec<u8>>, Option<Vec<u8>>);
 
 impl Evaluation<'_> {
-    /// The documents that have these words one behind the other.
+    /// Returns the documents that contain these words consecutively.
     pub(super) fn phrase(&mut self, node: &Node, words: &[Vec<u8>]) -> Outcome<RoaringBitmap> {
         let (mut found, fields) = (None, self.fields_of(node));
         for word in words.iter().collect::<BTreeSet<_>>() {
@@ -35,7 +35,7 @@ impl Evaluation<'_> {
         self.with_words_near(found.unwrap_or_default(), &words, Some(0), true)
     }
 
-    /// Those of the documents in which the words of a part stand as near as asked.
+    /// Filters `found` by the proximity of the words in `parts`.
     pub(super) fn retain_near(
         &mut self,
         found: RoaringBitmap,
@@ -49,7 +49,7 @@ impl Evaluation<'_> {
         self.with_words_near(found, &words, slop, in_order)
     }
 
-    /// The same for words. The places of a word are read once, however often the query has it.
+    /// Filters `found` by the proximity of `words`, reading each distinct word's positions once.
     fn with_words_near(
         &mut self,
         found: RoaringBitmap,
@@ -91,8 +91,8 @@ impl Evaluation<'_> {
         Ok(kept)
     }
 
-    /// Those of the documents in which one place of each word can be chosen, with at most `slop` other words between
-    /// them. `order` has the words of the query, as places in `readers`.
+    /// Returns the documents in which the words occur within `slop` in one field. `order` lists the
+    /// query's words as indexes into `readers`.
     fn near_in_field(
         &mut self,
         found: &RoaringBitmap,
@@ -130,7 +130,8 @@ impl Evaluation<'_> {
         Ok(kept.finish())
     }
 
-    /// How far apart the words of a query stand in each document. TFIDF and BM25 divide their scores by that.
+    /// Returns the distance between the query's words in each document. TFIDF and BM25 divide their
+    /// scores by it.
     pub(crate) fn spans(&mut self, root: &Node, found: &RoaringBitmap) -> Outcome<Vec<u32>> {
         let words = match &root.kind {
             Kind::And(parts) | Kind::Or(parts) => {
@@ -156,7 +157,7 @@ impl Evaluation<'_> {
         Ok(found.iter().map(|number| all.get(&number).map_or(1, |words| span(words))).collect())
     }
 
-    /// The places of a word in those of the documents that have it, by one walk for each term.
+    /// Returns a word's positions in the documents of `found`, with one pass per term.
     fn places_in(
         &mut self,
         (terms, fields): &Word,
@@ -204,7 +205,7 @@ impl Evaluation<'_> {
                     words.extend(phrase.iter().map(|word| (vec![word.clone()], fields.clone())));
                 }
                 _ => {
-                    // A part without words, such as a tag, stands nowhere.
+                    // A node without words, such as a tag, has no position.
                     let terms = self.terms_in(part)?;
                     words.extend((!terms.is_empty()).then_some((terms, fields)));
                 }

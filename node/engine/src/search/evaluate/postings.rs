@@ -1,4 +1,4 @@
-//! How a query reads postings, and what that costs it.
+//! Reads postings and charges them to the query's budget.
 
 use std::rc::Rc;
 
@@ -10,9 +10,9 @@ use crate::index::postings::{Number, term_name, word_of};
 use crate::index::runs::{Block, Column, POSTINGS_MAX, Source};
 use crate::query::budget::Budget;
 
-/// Packed postings that are read in the time of one element.
+/// Packed postings that cost as much as one element.
 pub(crate) const POSTINGS_AN_ELEMENT: u64 = 8;
-/// The memory that a block takes while it is known.
+/// Memory per cached block.
 pub(super) const BLOCK_BYTES: u64 = size_of::<(u8, Block<'_>)>() as u64;
 
 /// The blocks of a term with their fields, in the order of fields and documents.
@@ -24,7 +24,7 @@ pub(crate) fn work_of(block: &Block<'_>) -> u64 {
 }
 
 impl<'a> Evaluation<'a> {
-    /// Shows `visit` the blocks of the lists from a name on, until it says `false`.
+    /// Visits blocks from the list `from` onward, until `visit` returns `false`.
     pub(super) fn walk_in(
         &mut self,
         source: Source,
@@ -42,7 +42,7 @@ impl<'a> Evaluation<'a> {
         failure.map_or(Ok(()), Err)
     }
 
-    /// The documents of those lists that `takes`, from one name up to another.
+    /// Returns the documents of the lists in `from..to` that `takes` accepts.
     pub(super) fn between(
         &mut self,
         [from, to]: [&[u8]; 2],
@@ -61,14 +61,15 @@ impl<'a> Evaluation<'a> {
         self.unexpired(found)
     }
 
-    /// The blocks of a term. Matching, counting and scoring all need them, so those of a packed index are sought once.
+    /// Returns a term's blocks. A packed index caches them, since matching, counting and scoring
+    /// all need them.
     pub(crate) fn blocks(&mut self, term: &[u8]) -> Outcome<Blocks<'a>> {
         if let Some(known) = self.known_blocks.get(term).cloned() {
             return self.charge(1).map(|()| known);
         }
         let (name, mut all) = (term_name(term), Vec::new());
         let sources = self.lists.sources(&name);
-        // Its stem and the documents are sought, too. A query that will be put off should not begin under the lock.
+        // Stem and document lookups follow, so defer early instead of starting under the lock.
         self.budget.may_charge(4 * LOOK_UP * sources.len() as u64)?;
         for source in sources {
             self.walk_in(source, &name, |list, block, budget| {
@@ -76,7 +77,8 @@ impl<'a> Evaluation<'a> {
                     return Ok(false);
                 };
                 all.push((field, block));
-                // A frequent word is put off before all its blocks were sought under the lock.
+                // Charge as we go, so that a frequent term is deferred before all its blocks are
+                // read under the lock.
                 budget.charge(work_of(&block))?;
                 budget.hold(BLOCK_BYTES).map(|()| true)
             })?;
@@ -84,7 +86,8 @@ impl<'a> Evaluation<'a> {
         Ok(self.keep_blocks(term, all))
     }
 
-    /// Takes the blocks of a term in the order of their sources. The budget holds their bytes.
+    /// Sorts a term's blocks by field, and caches them if packed. They must be in source order and
+    /// already charged.
     pub(super) fn keep_blocks(&mut self, term: &[u8], mut all: Vec<(u8, Block<'a>)>) -> Blocks<'a> {
         all.sort_by_key(|(field, _)| *field);
         let all = Rc::new(all);
@@ -114,7 +117,7 @@ impl<'a> Evaluation<'a> {
         self.unexpired(found)
     }
 
-    /// Appends the positions of a term that are too many for its block.
+    /// Appends a posting's positions that overflowed its block.
     #[cold]
     pub(crate) fn positions_apart(
         &mut self,
@@ -134,7 +137,8 @@ pub(super) struct Positions<'a> {
     term: &'a [u8],
     /// The blocks that are left.
     blocks: &'a [(u8, Block<'a>)],
-    /// The next posting in the first of those, once that is unpacked: its documents, and where the positions of each end.
+    /// Once the first block is decoded: the next posting's index, the document IDs, and each
+    /// posting's end offset in the positions.
     next: Option<usize>,
     numbers: Column,
     ends: Column,
@@ -153,7 +157,7 @@ impl<'a> Positions<'a> {
         (!blocks.is_empty()).then_some(Positions { term, blocks, next: None, numbers, ends })
     }
 
-    /// Appends those of a document.
+    /// Appends a document's positions.
     #[inline]
     pub(super) fn read(
         &mut self,

@@ -1,5 +1,5 @@
-//! Whether one document matches a part of a query, told without the set of all that do: for parts that match far more
-//! documents than are left.
+//! Tests single documents against a node, for nodes that match far more documents than remain as
+//! candidates.
 
 use roaring::RoaringBitmap;
 
@@ -12,7 +12,7 @@ use crate::index::postings::{Number, place, tag_name, term_name, with_number};
 use crate::query::syntax::ast::{Bound, Kind, Node, TagValue};
 
 impl Evaluation<'_> {
-    /// The words, tags and values that a single document is asked for; `None` if it cannot be asked for this part.
+    /// Returns the lookups needed to test one document, or `None` if the node does not support it.
     pub(super) fn look_ups(&self, node: &Node) -> Option<u64> {
         match &node.kind {
             Kind::All | Kind::Nothing | Kind::Optional(_) => Some(1),
@@ -30,7 +30,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Those of the documents that a part matches.
+    /// Returns the documents in `found` that match `node`.
     pub(super) fn retain(&mut self, found: &RoaringBitmap, node: &Node) -> Outcome<RoaringBitmap> {
         let mut kept = RoaringBitmap::new();
         for number in found {
@@ -96,7 +96,7 @@ impl Evaluation<'_> {
                 let Some(area) = area(*lon, *lat, radius * unit.metres()) else { return Ok(false) };
                 self.has_value((field, "GEO"), number, &|value| match value {
                     Value::Text(text) => {
-                        // As precisely as the index has it.
+                        // Round to the index's precision.
                         let place = place(text)
                             .map(|place| crate::values::geo::Position::of_score(place.score()));
                         place.is_some_and(|place| is_within(&area, place))
@@ -125,7 +125,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether a value of a document's field is as `fits` says: it is looked up at the key.
+    /// Whether any value of a document's field satisfies `fits`, read from the key.
     fn has_value(
         &mut self,
         (field, kind): (&[u8], &str),

@@ -18,7 +18,7 @@ impl Gathering<'_> {
             ));
         }
         let filter = filter.map_or(Node::new(Kind::All), |filter| filter.root);
-        // An exact field takes any such options, as released builds do.
+        // Exact fields ignore these options without validation, as released builds do.
         let is_approximate = definition
             .field(&fusion.field)
             .is_some_and(|(_, it)| it.described.is_approximate == Some(true));

@@ -38,7 +38,8 @@ impl Gathering<'_> {
         let first: Vec<(Number, f64)> = match (&sorted_by, &self.query.knn) {
             _ if end == 0 => Vec::new(),
             (_, Some(knn)) => {
-                // In any other order a near document of this shard may have to make way for one of another.
+                // In any other order, all `k` are needed, since another shard's nearer documents
+                // may displace some.
                 let is_by_distance = !is_scored
                     && listing.sort_by.is_none_or(|by| by == (&knn.distance_as[..], false));
                 matches.in_order().take(if is_by_distance { end } else { usize::MAX }).collect()
@@ -71,7 +72,7 @@ impl Gathering<'_> {
         Ok(found)
     }
 
-    /// The properties that a document has by name.
+    /// Returns the properties to load by name.
     fn returned(&self, listing: &Listing<'_>, sorted_by: Option<&SortedBy<'_>>) -> Vec<Load> {
         match &listing.returned {
             _ if !listing.has_content() => Vec::new(),

@@ -1,4 +1,4 @@
-//! One shard's part of the answer to a request.
+//! Computes one shard's partial result.
 
 mod fusion;
 mod listing;
@@ -23,7 +23,7 @@ use crate::keyspace::ReadContext;
 use crate::query::syntax::ast::{Kind as Asked, Node, Query, TagValue};
 use crate::query::syntax::explain::explain;
 
-/// Answers a request as far as this shard can; with the definition of its index as that is kept.
+/// Returns the encoded index definition and this shard's partial result.
 pub(crate) fn gather(
     cx: &ReadContext<'_>,
     request: &Request<'_>,
@@ -41,7 +41,7 @@ pub(crate) fn gather(
     let body = match &request.asks {
         Asks::Facts => {
             let mut facts = facts(cx, &index, &tree)?;
-            // Elsewhere the leader deletes expired documents within a moment.
+            // Outside snapshots, the leader deletes expired documents promptly.
             if cx.view.role(cx.db)? == Some(Role::Snapshot) {
                 let gone = evaluation.gone(cx, None)?.len();
                 facts.state.documents = facts.state.documents.saturating_sub(gone);
@@ -56,7 +56,7 @@ pub(crate) fn gather(
 
 /// Whether a pattern of a user's keys matches all names that begin with a prefix.
 fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
-    // The second name tells a last star from one that is escaped.
+    // The second name distinguishes a trailing wildcard from an escaped `*`.
     let names = [prefix.to_vec(), [prefix, b"\0\xff"].concat()];
     pattern == b"*"
         || pattern.ends_with(b"*") && names.iter().all(|name| glob::matches(pattern, name, false))
@@ -102,7 +102,7 @@ fn tags(
     }
 }
 
-/// A search that is under way in this shard.
+/// A search in progress on this shard.
 struct Gathering<'a> {
     cx: &'a ReadContext<'a>,
     evaluation: Evaluation<'a>,
@@ -114,7 +114,7 @@ struct Gathering<'a> {
 /// The documents that a query matches.
 struct Matches {
     all: RoaringBitmap,
-    /// The same by their distance, if the query is a KNN.
+    /// The matches sorted by distance, for a KNN query.
     nearest: Option<Vec<Near>>,
 }
 
@@ -182,7 +182,7 @@ impl Gathering<'_> {
         Ok(found - gone)
     }
 
-    /// The nearest of them.
+    /// Returns the nearest visible documents that match `filter`.
     fn nearest(
         &mut self,
         filter: &Node,
@@ -202,7 +202,7 @@ impl Gathering<'_> {
         self.evaluation.scores((&self.query.root, found), most, (self.matching.scorer, self.counts))
     }
 
-    /// A part without its documents.
+    /// Builds a result without hits.
     fn found(&self, matches: &Matches, scores: &Scores) -> Found {
         Found {
             total: matches.all.len(),

@@ -17,17 +17,17 @@ use crate::query::text::case::lower_case;
 use crate::search::evaluate::FIELD_WORK;
 use crate::search::request::Listing;
 
-/// So few documents are always looked at one by one.
+/// Up to this many documents are always sorted by reading their keys.
 const FEW: u64 = 200;
-/// Reading the field of one document costs as much as passing over so many numbers in the index.
+/// Cost of reading one document's field, in scanned numeric postings.
 const NUMBERS_A_FIELD: u64 = 64;
-/// Bytes of sort keys that are gathered before those of later documents are dropped.
+/// Extra sort key bytes buffered before truncating to the top results.
 const SPARE_BYTES: u64 = 16 << 20;
 
 /// The property that SORTBY names.
 pub(super) enum SortedBy<'a> {
     Field(&'a Field),
-    /// The distances of the evaluation that stand at this place.
+    /// An index into the evaluation's distances.
     Distance(usize),
 }
 
@@ -48,7 +48,7 @@ impl<'a> Gathering<'a> {
             .ok_or_else(|| unknown_property(&name, "SORTBY takes a field of the index"))
     }
 
-    /// The value that a document is sorted by. The budget holds its bytes.
+    /// Returns a document's sort key, charged to the budget.
     pub(super) fn sort_key(&mut self, number: Number, by: &SortedBy<'_>) -> Outcome<Value> {
         let field = match by {
             SortedBy::Field(field) => field,
@@ -112,7 +112,8 @@ impl<'a> Gathering<'a> {
         Ok(all.into_iter().map(|(_, number)| number).collect())
     }
 
-    /// The number of a field whose index brings the first documents sooner than a look at each of them.
+    /// Returns the field's number if scanning its numeric index is cheaper than reading each
+    /// document.
     fn numbers_in_order(
         &self,
         found: &RoaringBitmap,
@@ -128,13 +129,13 @@ impl<'a> Gathering<'a> {
         if found.len() <= FEW.max(2 * most as u64) || State::of(&tree)?.looked_at > 0 {
             return Ok(None);
         }
-        // The matches may all lie at the far end, so the whole walk has to be cheaper.
+        // All matches may be at the far end, so even a full scan must be cheaper.
         let prefix = [NUMERIC, at as u8];
         let numbers = self.evaluation.lists.count(&tree, &prefix, &behind(&prefix))?;
         Ok((numbers < found.len() * NUMBERS_A_FIELD).then_some(at as u8))
     }
 
-    /// The first documents, found by going through the numbers of a field in order until there are enough.
+    /// Scans a numeric field's index in order until `most` matches are found.
     fn by_index(
         &mut self,
         found: &RoaringBitmap,

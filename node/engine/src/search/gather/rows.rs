@@ -47,9 +47,9 @@ fn is_folded(definition: &Definition, asked: &Aggregation, name: &Vec<u8>) -> bo
 /// The origin of a property.
 enum Origin {
     Key,
-    /// The node that was asked puts it in, since it may depend on other shards.
+    /// Filled in by the merging node, since it may depend on other shards.
     Score,
-    /// The distances of the evaluation that stand at this place.
+    /// An index into the evaluation's distances.
     Distance(usize),
     Locator(Locator),
 }
@@ -57,7 +57,7 @@ enum Origin {
 /// The properties that each row gets.
 pub(super) struct Columns {
     named: Vec<(Vec<u8>, Origin)>,
-    /// All that the key holds comes behind those.
+    /// Also load all of the key's content, after the named properties.
     has_all: bool,
     style: Style,
     /// The properties that are put in lower case.
@@ -65,7 +65,7 @@ pub(super) struct Columns {
 }
 
 impl Gathering<'_> {
-    /// The columns of a reply. To be asked after the documents were matched, since that yields the distances.
+    /// Resolves a reply's columns. Call after matching, which produces the distances.
     pub(super) fn columns(
         &self,
         loads: &[Load],
@@ -143,8 +143,8 @@ impl Gathering<'_> {
         Ok(row)
     }
 
-    /// The columns of an aggregation, and those of them that are numbers kept as text. The node that was asked adds
-    /// the properties of `later`.
+    /// Resolves an aggregation's columns and records the numeric ones in `found`. The merging node
+    /// adds the properties in `later`.
     pub(super) fn aggregated(
         &self,
         asked: &Aggregation,
@@ -157,7 +157,7 @@ impl Gathering<'_> {
         loads.extend(asked.loads.iter().cloned());
         check_count(&loads)?;
         let mut known: BTreeSet<Vec<u8>> = loads.iter().map(|load| load.name.clone()).collect();
-        // Programs that were written for an older index keep the replies that it gave.
+        // Older indexes keep their original replies, for compatibility.
         let is_older = definition.analysis.version == TextVersion::Ascii;
         let (loads_all, mut folded) = (asked.loads_all || asked.names_star && is_older, Vec::new());
         for name in needed(&asked.steps)? {
@@ -192,7 +192,7 @@ impl Gathering<'_> {
         for (number, distance) in matches.in_order() {
             self.evaluation.charge(2)?;
             let hit = match columns.named.is_empty() && !columns.has_all {
-                // Rows that are only counted need no look at their keys.
+                // Rows that are only counted need no key lookup.
                 true => self
                     .evaluation
                     .budget

@@ -1,21 +1,21 @@
-//! The bytes of questions and parts on their way between nodes: each field in turn, numbers with their last byte first,
-//! lists behind their length.
+//! Wire format of shard requests and results: fields in order, little-endian numbers,
+//! length-prefixed lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Body, Counts, Facts, Found, Hit, Part, Question, State, Value};
 
-/// The first byte. A build that changes any of the forms below takes the next number.
+/// The first byte. Increment it on any change to the formats below.
 const VERSION: u8 = 1;
 
-/// The bytes of a question or a part.
+/// Encodes a request or result.
 pub(crate) fn encode(value: &impl Wire) -> Vec<u8> {
     let mut out = vec![VERSION];
     value.put(&mut out);
     out
 }
 
-/// The question or part, if the bytes are one.
+/// Decodes a request or result; None if malformed.
 pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
     let mut rest = bytes.strip_prefix(&[VERSION])?;
     T::take(&mut rest).filter(|_| rest.is_empty())
@@ -30,7 +30,7 @@ pub(crate) trait Wire: Sized {
         all.iter().for_each(|one| one.put(out));
     }
 
-    /// The list grows with the elements that are there, not with the count that it claims.
+    /// Allocates as elements are decoded, without trusting `count`.
     fn take_all(count: usize, rest: &mut &[u8]) -> Option<Vec<Self>> {
         (0..count).map(|_| Self::take(rest)).collect()
     }
@@ -163,7 +163,7 @@ fn put_kind(kind: u8, value: &impl Wire, out: &mut Vec<u8>) {
 impl Wire for Value {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            // Only steps make lists, and no shard takes a step.
+            // Only pipeline steps create lists, and shards run none.
             Value::Null | Value::List(_) => out.push(0),
             Value::Number(number) => put_kind(1, number, out),
             Value::Text(text) => put_kind(2, text, out),

@@ -9,7 +9,7 @@ use crate::query::pipeline::{self, KEY, SCORE, Step};
 
 /// Rows that FT.HYBRID answers unless LIMIT says otherwise.
 const FUSED_ROWS: usize = 10;
-/// The longest time for which a cursor waits for its client.
+/// Maximum idle time of a cursor.
 const IDLE_MS_MAX: u64 = 300_000;
 
 /// Options that FT.HYBRID lacks, each with the reason.
@@ -18,7 +18,7 @@ const REFUSED_IN_FUSION: [(&str, &str); 2] = [
     ("EXPLAINSCORE", "YIELD_SCORE_AS gives the scores of the text and of the vector"),
 ];
 
-/// The form of a reply that is made of rows.
+/// Options of a row-based reply.
 #[derive(Debug, Default)]
 pub(crate) struct Aggregation {
     pub(crate) loads: Vec<Load>,
@@ -57,7 +57,7 @@ impl Aggregation {
         Ok(read)
     }
 
-    /// The options of FT.HYBRID that stand behind its two searches.
+    /// Parses the FT.HYBRID options that follow its two searches.
     pub(super) fn parse_behind_fusion<'a>(
         mut args: Args<'a>,
         fusion: &Fusion<'_>,
@@ -82,7 +82,7 @@ impl Aggregation {
         Ok(read)
     }
 
-    /// The names under which rows have their score.
+    /// Returns the property names that receive the score.
     pub(crate) fn score_names(&self) -> Vec<&[u8]> {
         let loaded = self.loads.iter().filter(|load| load.path == SCORE).map(|load| &load.name[..]);
         self.adds_scores.then_some(SCORE).into_iter().chain(loaded).collect()

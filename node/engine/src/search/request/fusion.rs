@@ -10,34 +10,34 @@ use crate::query::syntax::Dialect;
 use crate::query::syntax::ast::Effort;
 use crate::search::score::Scorer;
 
-/// Neighbours that are looked for unless K says otherwise.
+/// Default K.
 const NEIGHBOURS: u64 = 10;
 /// Options that tune an approximate search, and mean nothing to an exact one.
 const EFFORTS: [&str; 6] =
     ["EF_RUNTIME", "EPSILON", "SEARCH_WINDOW_SIZE", "SHARD_K_RATIO", "POLICY", "BATCH_SIZE"];
 
-/// The two searches of FT.HYBRID, but for the text of the first.
+/// FT.HYBRID's two searches, excluding the text query itself.
 #[derive(Debug)]
 pub(crate) struct Fusion<'a> {
     pub(crate) field: Vec<u8>,
-    /// The name of a parameter behind `$`, or the vector itself.
+    /// A `$` parameter, or the vector itself.
     vector: &'a [u8],
-    /// The documents among which neighbours are looked for.
+    /// The vector search's pre-filter.
     pub(crate) filter: Option<&'a [u8]>,
     pub(crate) neighbours: u64,
     pub(crate) radius: Option<f64>,
     /// Options with their values, which may be parameters.
     efforts: Vec<[&'a [u8]; 2]>,
     pub(crate) method: Method,
-    /// The first so many documents of each search are fused.
+    /// Number of top results fused from each search.
     pub(crate) window: usize,
-    /// The names under which rows have the score of the text, that of the vector, and the fused one.
+    /// Property names for the text, vector and fused scores.
     pub(crate) text_score_as: Option<&'a [u8]>,
     pub(crate) vector_score_as: Option<&'a [u8]>,
     pub(crate) score_as: Option<&'a [u8]>,
 }
 
-/// How two scores become one.
+/// The score fusion method.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Method {
     /// RRF: each list gives `1 / (constant + rank)`.
@@ -155,7 +155,7 @@ impl<'a> Fusion<'a> {
     }
 }
 
-/// The parameter that a word names behind `$`, or else the word itself.
+/// Resolves a `$` parameter, or returns the literal argument.
 fn resolved<'m>(word: &'m [u8], matching: &'m Matching<'_>) -> Outcome<&'m [u8]> {
     let name = word.strip_prefix(b"$").unwrap_or_default();
     let is_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';

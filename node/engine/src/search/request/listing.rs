@@ -12,14 +12,14 @@ use crate::query::text::excerpt::{Summary, Tags};
 /// Documents that one reply may have, as in RediSearch.
 pub(crate) const RESULTS_MAX: u64 = 1_000_000;
 
-/// Options that are not there, each with the reason.
+/// Unsupported options, with the reason.
 const REFUSED: [(&str, &str); 3] = [
     ("PAYLOAD", "documents have no payloads"),
     ("EXPANDER", "words are found by their stems and synonyms; VERBATIM switches that off"),
     ("EXPLAINSCORE", "the manual has the formula of each scorer"),
 ];
 
-/// A way to show text fields, and the fields that it is for; none stands for all.
+/// A display option and the text fields it applies to; an empty list means all.
 pub(crate) type ForFields<'a, T> = (Vec<&'a [u8]>, T);
 
 /// The form of a reply to FT.SEARCH.
@@ -32,7 +32,7 @@ pub(crate) struct Listing<'a> {
     no_content: bool,
     /// `None` returns all fields.
     pub(crate) returned: Option<Vec<Load>>,
-    /// The field, and whether the greatest comes first.
+    /// The sort field, and whether the order is descending.
     pub(crate) sort_by: Option<(&'a [u8], bool)>,
     pub(crate) offset: usize,
     pub(crate) count: usize,
@@ -59,7 +59,7 @@ impl<'a> Listing<'a> {
         !self.no_content && self.returned.as_ref().is_none_or(|fields| !fields.is_empty())
     }
 
-    /// The number of documents up to the last one that is listed.
+    /// Returns offset plus count, or 0 if no documents are listed.
     pub(crate) fn end(&self) -> usize {
         if self.count == 0 { 0 } else { self.offset.saturating_add(self.count) }
     }
@@ -72,7 +72,7 @@ impl<'a> Listing<'a> {
         } else if args.keyword("WITHPAYLOADS") {
             self.with_payloads = true;
         } else if args.keyword("EXPANDER") {
-            // Synonyms are looked for anyway.
+            // Synonyms are always expanded.
             args.keyword("SYNONYM")
                 .then_some(())
                 .ok_or_else(|| unknown("FT.SEARCH", b"EXPANDER", &REFUSED))?;
@@ -125,7 +125,7 @@ fn summary<'a>(args: &mut Args<'a>) -> Outcome<Summary<'a>> {
     }
 }
 
-/// Takes FILTER or GEOFILTER, if one stands there.
+/// Parses FILTER or GEOFILTER, if present.
 fn filter(args: &mut Args<'_>, matching: &mut Matching<'_>) -> Outcome<bool> {
     let kind = if args.keyword("FILTER") {
         let field = args.take()?.to_vec();

@@ -23,7 +23,7 @@ pub(crate) struct Matching<'a> {
     pub(crate) in_order: bool,
     pub(crate) slop: Option<u32>,
     pub(crate) in_keys: Option<Vec<&'a [u8]>>,
-    /// FILTER and GEOFILTER of FT.SEARCH: parts of the query that stand beside it.
+    /// FT.SEARCH's FILTER and GEOFILTER, intersected with the query.
     pub(super) filters: Vec<Node>,
     verbatim: bool,
     no_stop_words: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Matching<'a> {
 }
 
 impl<'a> Matching<'a> {
-    /// Takes one option, if one of these stands there.
+    /// Parses the next argument if it is one of these options.
     pub(super) fn take(&mut self, args: &mut Args<'a>) -> Outcome<bool> {
         if args.keyword("VERBATIM") {
             self.verbatim = true;
@@ -80,10 +80,10 @@ impl<'a> Matching<'a> {
         matches!(self.dialect, Some(Dialect::Three | Dialect::Four))
     }
 
-    /// Reads the text of a query.
+    /// Parses a query.
     ///
     /// # Errors
-    /// The fault in it, and its place.
+    /// A parse error with its offset.
     pub(crate) fn query(&self, definition: &Definition, text: &[u8]) -> Outcome<Query> {
         let mut analysis = definition.analysis.clone();
         analysis.language = self.language.unwrap_or(analysis.language);

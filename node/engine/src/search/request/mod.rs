@@ -1,4 +1,4 @@
-//! The commands that ask an index about its documents, read from their arguments.
+//! Parses the commands that query an index.
 
 mod aggregation;
 mod fusion;
@@ -15,7 +15,7 @@ pub(crate) use matching::Matching;
 
 use crate::base::failure::{Failure, Outcome};
 
-/// A command that each shard has a part of the answer to.
+/// A command whose reply combines results from all shards.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) index: &'a [u8],
@@ -38,7 +38,7 @@ pub(crate) struct Search<'a> {
     pub(crate) query: &'a [u8],
     pub(crate) matching: Matching<'a>,
     pub(crate) form: Form<'a>,
-    /// FT.PROFILE: the reply also says how it was found.
+    /// FT.PROFILE: the reply includes execution statistics.
     pub(crate) is_profiled: bool,
 }
 
@@ -90,10 +90,10 @@ fn profiled(args: &mut Args<'_>) -> Outcome<CommandId> {
 }
 
 impl<'a> Search<'a> {
-    /// Reads a query and the options behind it.
+    /// Parses a query and its trailing options.
     pub(crate) fn parse(command: CommandId, mut args: Args<'a>) -> Outcome<Search<'a>> {
         if command == CommandId::FtHybrid {
-            // Some clients count the two searches.
+            // Some clients send the number of subqueries.
             args.keyword("2");
         }
         if command == CommandId::FtHybrid && !args.keyword("SEARCH") {

@@ -1,8 +1,8 @@
-//! The few of many matches that may have the best scores by BM25STD.
+//! Top-k pruning for BM25STD (MaxScore).
 //!
-//! Scores are estimated for a window of documents at a time, the weightiest term first. A block stays packed if its term
-//! and all later ones cannot lift any of its documents among the best (MaxScore). Only the contenders are scored exactly,
-//! so no reply depends on an estimate.
+//! Scores are estimated one window of documents at a time, highest-weight term first. A block is
+//! not decoded if its term and all later ones cannot lift any of its documents into the top k. The
+//! remaining candidates are scored exactly, so no reply depends on an estimate.
 
 use roaring::RoaringBitmap;
 
@@ -16,20 +16,20 @@ use crate::search::evaluate::Evaluation;
 use crate::search::evaluate::numbers::Union;
 use crate::search::evaluate::postings::{Blocks, work_of};
 
-/// The documents whose estimates are added up together. They fit the processor's first cache.
+/// Documents per window, sized to fit the L1 cache.
 const WINDOW: usize = if cfg!(test) { 256 } else { 4096 };
-/// Estimates pay with so many matches for each that is wanted, and with a match among so many numbers.
+/// Pruning pays off with at least this many matches per result, and one match per `SPREAD_MAX` IDs.
 const MATCHES_MIN: u64 = if cfg!(test) { 2 } else { 64 };
 const SPREAD_MAX: u64 = 64;
-/// Each term costs a look in each window.
+/// Each term adds work to every window.
 const TERMS_MAX: usize = 64;
-/// The share of a score below which no estimate of it lies.
+/// An estimate is at least this fraction of the exact score.
 const ROUNDING: f32 = 0.9999;
 /// Estimates that are compared at once.
 const LANES: usize = 32;
 
 struct Term<'a> {
-    /// No document gets a higher score for it.
+    /// Upper bound on the term's score.
     weight: f32,
     blocks: Blocks<'a>,
     lists: Vec<List>,
@@ -37,27 +37,29 @@ struct Term<'a> {
 
 /// The postings of a term in one field.
 struct List {
-    /// The places of the blocks that are left.
+    /// Indexes of the remaining blocks.
     left: std::ops::Range<usize>,
-    /// The count of each occurrence.
+    /// The weight of each occurrence.
     count: f32,
     is_meant: bool,
 }
 
-/// The estimates of one window. A document gets NaN if its length or a frequency lies apart, and always contends then.
+/// One window's estimates. A document whose length or frequency overflowed gets NaN and is always a
+/// candidate.
 struct Window<'a> {
     first: Number,
     rows: [Row<'a>; WINDOW / ROW as usize],
-    /// The damping that each word of a document adds to its frequencies.
+    /// BM25 length normalization per word.
     damping: f32,
     sums: [f32; WINDOW],
-    /// For a term in several fields: its frequency in each document, and the documents that have it where it is meant.
+    /// For a term in several fields: its frequency per document, and the documents that have it in
+    /// a searched field.
     frequencies: Vec<f32>,
     meant: Vec<usize>,
 }
 
 impl<'a> Evaluation<'a> {
-    /// Documents among which the `most` best of those found are. `None` if all have to be scored.
+    /// Returns a superset of the best `most` matches, or `None` if all must be scored.
     pub(super) fn contenders(
         &mut self,
         (root, found): (&Node, &RoaringBitmap),
@@ -105,7 +107,7 @@ impl<'a> Evaluation<'a> {
         Ok(Some(all.finish()))
     }
 
-    /// Appends the terms of a part, and says whether their scores simply add up to its own.
+    /// Appends a node's terms and returns whether its score is simply their sum.
     fn add_terms(
         &mut self,
         (node, weight): (&Node, f64),
@@ -206,7 +208,7 @@ impl Window<'_> {
     }
 }
 
-/// Shows `visit` the postings of a block that lie in a window: the place there, and the frequency.
+/// Visits a block's postings within a window, as offset and frequency.
 #[inline]
 fn each_posting(block: &Block<'_>, first: Number, mut visit: impl FnMut(usize, f32)) {
     let [numbers, frequencies] = &mut [[0; POSTINGS_MAX]; 2];
@@ -218,26 +220,26 @@ fn each_posting(block: &Block<'_>, first: Number, mut visit: impl FnMut(usize, f
     }
 }
 
-/// A loop without an early end compares several at once.
+/// No early exit, so that the loop vectorizes.
 #[inline]
 fn are_below(sums: &[f32], bound: f32) -> bool {
     sums.iter().fold(true, |are, sum| are & (*sum < bound))
 }
 
-/// The contenders so far.
+/// The top-k candidates so far.
 #[derive(Default)]
 struct Best {
     most: usize,
-    /// A document with a lower estimate is out.
+    /// The pruning threshold.
     least: f32,
     known: Vec<(Number, f32)>,
-    /// Those that were left last time: more than `most` if some are equal.
+    /// Candidates left after the last pruning; more than `most` on ties.
     kept: usize,
     unknown: Vec<Number>,
 }
 
 impl Best {
-    /// Takes the contenders of a window, and empties it.
+    /// Collects a window's candidates and resets it.
     fn take(&mut self, window: &mut Window<'_>, found: &RoaringBitmap) {
         let firsts = (window.first..=Number::MAX).step_by(LANES);
         for (sums, first) in window.sums.as_chunks::<LANES>().0.iter().zip(firsts) {

@@ -1,4 +1,4 @@
-//! The search in an approximate field: its partitions name candidates, and their vectors rank them.
+//! Approximate vector search: partitions supply candidates, which are reranked by exact distance.
 
 use super::{Among, Near, Neighbours, Reach, SEEK};
 use crate::base::failure::Outcome;
@@ -7,19 +7,20 @@ use crate::index::vector::codes::Probe;
 use crate::search::evaluate::Evaluation;
 use crate::values::vectors::{EFFORT_USUAL, Query};
 
-/// RediSearch's default, which stands for the usual effort. Libraries send it unasked.
+/// RediSearch's default, which maps to the default effort. Client libraries send it implicitly.
 const EF_RUNTIME_USUAL: u64 = 10;
-/// A search among so few documents is exact.
+/// Searches over at most this many documents are exact.
 const FEW: u64 = 2000;
-/// So is one that wants one in so many of them.
+/// Searches for at least one in this many documents are exact.
 const WANTED_PART: u64 = 32;
-/// A search by radius looks for so many neighbours first, and for so many times more whenever it finds them all.
+/// A radius search's initial neighbour count, and its growth factor whenever that many are found.
 const WIDENING: u64 = 10;
 /// Codes of partitions that count as one element of an index.
 const CODES_AN_ELEMENT: u64 = 2;
 
 impl Evaluation<'_> {
-    /// The documents within reach. `None` leaves the search to the exact way: that is as fast, or the only sound one.
+    /// Searches approximately. Returns `None` to fall back to exact search, when that is as fast or
+    /// the only reliable option.
     pub(super) fn approximately(
         &mut self,
         at: usize,
@@ -49,7 +50,8 @@ impl Evaluation<'_> {
             if codes > matches.saturating_mul(SEEK) {
                 break;
             }
-            // A search that holds the shard's lock is put off here, before it has done the work.
+            // Charge first, so that a search under the shard's lock is deferred before doing the
+            // work.
             self.charge(codes.min(vectors) / CODES_AN_ELEMENT)?;
             let found =
                 partitions.candidates(&self.tree, &query, &mut |number| Ok(among.has(number)))?;
@@ -63,7 +65,8 @@ impl Evaluation<'_> {
                 .candidates
                 .extend(candidates.map(|it| Near { distance: it.least.into(), number: it.number }));
             self.read_candidates(&mut search)?;
-            // Vectors that have no distance lie anywhere, and may have crowded others out.
+            // Vectors with undefined distance can be in any partition and may have displaced real
+            // candidates.
             if search.best.peek().is_some_and(|farthest| !farthest.distance.is_finite()) {
                 break;
             }
