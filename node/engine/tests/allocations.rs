@@ -1,9 +1,8 @@
-//! A GET of a short value allocates nothing once its connection's buffers have their size: from the
-//! bytes received, through decoder, hash and lookup, to the bytes to be sent, a request at a time
-//! and in a pipeline whose keys are fetched together. And a query that is refused for its memory
-//! has not taken that memory first.
+//! Allocation tests. Once buffers are warm, a GET of a small value allocates nothing from decoding
+//! to reply, whether pipelined or not. A query rejected for its memory use does not allocate that
+//! memory first.
 //!
-//! A program of its own, because the allocator that counts is the whole program's.
+//! This is a separate binary because the counting allocator is global.
 
 use std::sync::Arc;
 
@@ -19,12 +18,12 @@ use cairn_store::{Db, Key, PoolOptions, Store};
 
 const AT: At = At { now_ms: 1_700_000_000_000, seed: 0 };
 const KEYS: usize = 1000;
-/// Values of up to so many bytes, of every length: inside the leaf, beside it, numbers among them.
+/// Values have varying lengths up to this, covering inline, out-of-line and integer values.
 const VALUE_LEN_BYTES_MAX: usize = 1000;
 /// Requests whose keys are fetched together, as the server's reads are.
 const BATCH: usize = 16;
 
-/// What a connection keeps from one request to the next.
+/// Buffers that a connection reuses across requests.
 struct Connection {
     decoder: RequestDecoder,
     frames: Frames,
@@ -88,7 +87,7 @@ fn engine() -> Engine {
     engine
 }
 
-/// A GET of each key with that prefix, and what is to be answered.
+/// Returns a GET for each key with this prefix, and the expected replies.
 fn requests(prefix: &str, answer: impl Fn(usize, &mut Writer<'_>)) -> (Vec<Vec<u8>>, Vec<u8>) {
     let mut wanted = Vec::new();
     let requests = (0..KEYS).map(|n| {
@@ -113,7 +112,7 @@ fn assert_no_allocation(what: &str, engine: &Engine, received: &[Vec<u8>], wante
             }
         });
         assert!(answered == wanted, "{what}: other answers than the values that were set");
-        // The first turn's growing buffers show that the counter counts.
+        // Buffer growth in the first pass proves that the counter works.
         assert_eq!(
             counted.count_total > 0,
             turn == "first",

@@ -126,7 +126,7 @@ pub fn export(
     done.databases = numbers.values().max().map_or(1, |highest| highest + 1);
     for (db, (view, units)) in all {
         let view = &view.at(now_ms);
-        // A tenant's functions follow its name. Scripts are left out, as Redis leaves them out.
+        // A tenant's functions follow its name. Scripts are omitted, as in Redis.
         let codes = database::is_hidden(db.0).then(|| library_codes(*view, db));
         if codes.as_ref().is_some_and(Vec::is_empty) {
             continue;
@@ -194,14 +194,14 @@ pub fn export(
     Ok(done)
 }
 
-/// The number in the file of each database that has keys.
+/// Assigns each non-empty database its number in the file.
 fn numbers(
     all: impl Iterator<Item = Db>,
     databases: Option<u64>,
 ) -> Result<BTreeMap<Db, u64>, String> {
     let all: BTreeSet<Db> = all.filter(|db| !database::is_hidden(db.0)).collect();
     let (kept, limit) = (databases.unwrap_or(KEPT_NUMBERS), databases.unwrap_or(u64::MAX));
-    // Clients that select no database see number 0, so it is given last.
+    // Assign 0 last, since clients use it by default.
     let mut free = (1..limit).chain([0]).filter(|number| !all.contains(&Db(*number)));
     let numbered = all.iter().map(|db| Some((*db, if db.0 < kept { db.0 } else { free.next()? })));
     numbered.collect::<Option<_>>().ok_or_else(|| {
@@ -212,7 +212,7 @@ fn numbers(
     })
 }
 
-/// A database as its users know it.
+/// Describes a database for users.
 fn described(db: Db, name: Option<&[u8]>) -> String {
     let family =
         name.map_or_else(|| db.family().0.to_string(), |name| format!("'{}'", name.escape_ascii()));
@@ -222,7 +222,7 @@ fn described(db: Db, name: Option<&[u8]>) -> String {
     }
 }
 
-/// A key's value as the file has it. `done` counts the values that not every server loads whole.
+/// Prepares a value for export. `done` counts values that not every server can load in full.
 fn value_of<'a>(
     view: &View<'a>,
     record: &Record<'a>,
@@ -240,7 +240,7 @@ fn value_of<'a>(
             done.lasting_hashes += 1;
             Ok(Dumped::Stored(write::HASH, Typed::of(view, record)?))
         }
-        // It has got no graph.
+        // No graph could be built for it.
         value if value.vectors().is_some() => Err(Failure::reply(
             "ERR the matrix of this vector set's REDUCE has more than 2^24 numbers, and is too large to be written \
              for Redis: delete the key, or use `cairn backup`",
@@ -262,7 +262,7 @@ fn has_field_ttls(view: &View<'_>) -> cairn_store::Result<bool> {
     Ok(found)
 }
 
-/// How many keys of a database exist, and how many of them have a deadline: what a reader makes room for.
+/// Returns a database's key and TTL counts, as size hints for the loader.
 fn sizes(shards: &[(View<'_>, &Units)], db: Db, now_ms: u64) -> (u64, u64) {
     shards.iter().fold((0, 0), |(all, expiring), (view, units)| {
         let Census { keys, expires, .. } = Census::of(view, db, now_ms);
@@ -271,7 +271,7 @@ fn sizes(shards: &[(View<'_>, &Units)], db: Db, now_ms: u64) -> (u64, u64) {
     })
 }
 
-/// Hands out what there is, if that is enough; after an error it is dropped.
+/// Passes the buffer to `put` once it is full, or discards it after an error.
 fn flush(out: &mut Vec<u8>, keys: u64, put: &mut Put<'_>, failed: &mut Option<String>) {
     if out.len() < PIECE_BYTES {
         return;

@@ -1,4 +1,4 @@
-//! One number for everything a shard holds, to compare replicas by.
+//! A hash of a shard's entire state, for comparing replicas.
 
 use cairn_store::hash::{mix, siphash13};
 use cairn_store::{Db, Record, StoreError, Tree, Trees, Value, View};
@@ -10,20 +10,20 @@ use crate::values::limits::{FIRST_LATE_LIMIT, LIMITS};
 use crate::values::module::Module;
 use crate::values::rdb::entries;
 
-/// Nobody chooses what is hashed to deceive; the key only has to be the same everywhere.
+/// The input is not adversarial, so the key need only be the same everywhere.
 const KEY: [u64; 2] = [0x6361_6972_6e2d_7374, 0x6174_652d_6861_7368];
 
-/// Hashes all that a client could ever be told: limits, databases, names, types, encodings, deadlines and
-/// values, in the order in which they are kept. Replicas that applied the same operations agree on
-/// it, whatever happened to their pools before and in between. Reads everything.
+/// Hashes all client-visible state in storage order: limits, databases, names, types, encodings,
+/// expiry times and values. Replicas that applied the same operations get the same hash, regardless
+/// of pool layout. Reads all data.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when something on the way is not what it should be.
+/// [`StoreError::Corrupt`] if the pool is corrupt.
 pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
     let mut state = State(0);
     for number in 0..LIMITS.len() {
         let value = view.setting(number);
-        // Builds without the late ones come to the same as long as nobody sets them.
+        // Skip newer settings if unset, so that older builds compute the same hash.
         if value.is_some() || number < FIRST_LATE_LIMIT {
             state.word(value.unwrap_or(u64::MAX));
         }
@@ -49,7 +49,7 @@ pub fn state_hash(view: View<'_>) -> Result<u64, StoreError> {
     Ok(state.0)
 }
 
-/// The same of one value, whatever its key and deadline.
+/// Hashes one value, ignoring its key and TTL.
 ///
 /// # Errors
 /// As [`state_hash`].
@@ -101,7 +101,7 @@ impl State {
 
     fn contents<'a>(&mut self, view: &View<'a>, record: &Record<'a>) -> Result<(), StoreError> {
         if let Some(document) = Document::open(view, record)? {
-            // The same document may be packed and cut in several ways.
+            // Hash the text, since one document has several possible binary layouts.
             self.bytes(&document.text()?);
             return Ok(());
         }

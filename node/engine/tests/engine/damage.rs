@@ -1,4 +1,4 @@
-//! Damage in the pool is told, never served, and never applied over.
+//! Pool corruption is reported, never served or written over.
 
 use cairn_engine::{At, Eviction, EvictionPolicy, PassedOver, encode_expire, encode_memory};
 use cairn_protocol::command::CommandId;
@@ -12,14 +12,14 @@ fn words(text: &str) -> Vec<Vec<u8>> {
     text.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// A replica one of whose keys, `damaged`, no longer is what was written.
+/// Returns a replica whose key `damaged` is corrupt.
 fn damaged() -> Replica {
     let mut replica = Replica::new(1_700_000_000_000);
     replica.run(&words("MSET damaged value sound value"));
     replica.restart_damaged(|bytes| {
         let name = b"damagedvalue";
         let at = bytes.windows(name.len()).rposition(|window| window == name).unwrap();
-        // The block's kind lies in its header, 16 bytes ahead of a short key without a deadline.
+        // The block's kind is in its header, 16 bytes before a short key without a TTL.
         bytes[at - 16 + 6] = 0;
     });
     replica
@@ -54,7 +54,7 @@ fn a_write_that_meets_damage_stops_the_replica() {
     }
 }
 
-/// A replica with a hash and a set in whose packed form a length is wrong.
+/// Returns a replica with a packed hash and set that each have a corrupt length.
 fn damaged_collections() -> Replica {
     let mut replica = Replica::new(1_700_000_000_000);
     replica.run(&words("HSET hash field value other value"));
@@ -67,7 +67,7 @@ fn damaged_collections() -> Replica {
             bytes[at + length] = 200;
         }
     });
-    // As if the pool had been found whole before: the checksum is not asked, the form is.
+    // Treat the pool as verified, so that structural validation is tested instead of the checksum.
     replica.engine.store().trust_below(None);
     replica
 }
@@ -106,8 +106,7 @@ fn a_packed_collection_that_does_not_add_up_is_told() {
     }
 }
 
-/// A replica with 300 keys whose deadlines come one after the other, in which those named `lost`
-/// cannot be read.
+/// Returns a replica with 300 keys that expire in sequence. Those in `lost` are corrupt.
 fn expiring(lost: &[u64]) -> Replica {
     let mut replica = Replica::new(1_700_000_000_000);
     for n in 0..300 {
@@ -152,7 +151,7 @@ fn expired_keys_that_cannot_be_read_are_passed_over() {
     }
 }
 
-/// What one replica cannot read another one can: both delete what the entry names, and nothing else.
+/// Replicas with different corruption still delete exactly the keys in the entry.
 #[test]
 fn sound_replicas_delete_what_a_damaged_leader_names() {
     let (mut leader, mut sound) = (expiring(&[0, 7]), expiring(&[]));
@@ -175,7 +174,7 @@ fn sound_replicas_delete_what_a_damaged_leader_names() {
         }
         assert_eq!((deleted, replica.engine.store().len(Db(0))), (297, 3));
     }
-    // Named, and written anew before that was agreed on.
+    // The key is rewritten after being selected, before the deletion commits.
     sound.run(&words("SET key:0 anew PX 100000"));
     let names = [&b"key:0"[..], b"key:9", b"nosuch", b"key:7"];
     assert_eq!(sound.propose(|out| encode_expire(out, Db(0), names), 0), b":1\r\n");
@@ -205,7 +204,7 @@ fn keys_that_cannot_be_read_are_not_chosen_to_go() {
                 evicted += replica.effects.evicted;
             });
         }
-        // A walk in hash order passes a damaged leaf over as a whole.
+        // A hash-order scan skips a corrupt leaf entirely.
         let most = if name.starts_with("volatile") { 296 } else { 230 };
         assert!(evicted >= most, "{name}: {evicted} in {rounds} rounds");
         assert!(rounds < 50, "{name}: it comes to no end");

@@ -1,5 +1,5 @@
-//! Operations take no more of the pool than their estimate and a little of the spare room. Those
-//! that were said to find room do, in pools of any size, however full and fragmented.
+//! Operations use no more of the pool than their estimate plus a little of the reserve. Operations
+//! predicted to fit do fit, however small, full or fragmented the pool.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ use super::harness::{Rng, seeds};
 use super::requests::{Style, any_write};
 
 const START_MS: u64 = 1_700_000_000_000;
-/// The blocks that many keys share are in no estimate. They may take this quarter of the spare room.
+/// Allowance for blocks shared by many keys, which no estimate includes: a quarter of the reserve.
 const SHARED_BYTES: u64 = 512 << 10;
 
-/// A pool with an engine over it, and who commits it.
+/// An engine with its pool and checkpointer.
 struct Node {
     engine: Engine,
     committer: Committer,
     pass: Evacuation,
     now_ms: u64,
     index: u64,
-    /// What was dropped is taken apart between commits.
+    /// Whether dropped trees are freed between checkpoints.
     reclaims: bool,
 }
 
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Bytes of blocks that live or are not free again yet.
+    /// Returns the size of live and not yet recycled blocks.
     fn held_bytes(&self) -> u64 {
         let usage = self.engine.store().usage();
         usage.live_bytes + usage.dead_bytes
@@ -77,7 +77,7 @@ impl Node {
         while self.reclaims && self.engine.store_mut().reclaim(8).expect("a sound pool") {}
     }
 
-    /// Gets back what has died, and what lies between the blocks.
+    /// Recycles dead blocks and compacts the pool.
     fn relieve(&mut self) {
         self.engine.store_mut().want_room(true);
         (0..2).for_each(|_| self.commit());
@@ -98,7 +98,7 @@ impl Node {
     }
 }
 
-/// Commands on few streams with a group each, which mostly find what they are about.
+/// Returns a random stream command that usually hits an existing stream and group.
 fn any_on_stream(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
     let key = format!("stream:{}", rng.below(keys));
     let consumer = format!("consumer:{}", rng.below(3));
@@ -133,7 +133,7 @@ fn any_on_stream(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
     command.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Commands of all families on few keys, whose values have about `typical` bytes.
+/// Returns a random command of any data type, with values of about `typical` bytes.
 fn any_command(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
     if rng.one_in(6) {
         return any_on_stream(rng, keys, typical);
@@ -217,7 +217,7 @@ fn any_command(rng: &mut Rng, keys: u64, typical: u64) -> Vec<Vec<u8>> {
     }
 }
 
-/// The same, half of them of any row of the table that writes.
+/// Returns a random command, half the time any write from the command table.
 fn any_of_table(rng: &mut Rng, keys: u64, typical: u64, now_ms: u64) -> Vec<Vec<u8>> {
     let mut words = match rng.one_in(2) {
         true => any_write(rng, Style { keys, members: 3000, typical, now_ms }),
@@ -227,7 +227,7 @@ fn any_of_table(rng: &mut Rng, keys: u64, typical: u64, now_ms: u64) -> Vec<Vec<
     words
 }
 
-/// Makes a few names, always the same, so long that they do not fit in a block.
+/// Extends a fixed subset of names beyond the size of a block.
 fn lengthen(word: &mut Vec<u8>) {
     let Some(number) = word.strip_suffix(b"3").filter(|_| word.len() < 12) else { return };
     let is_name = [&b"member:"[..], b"string:", b"hash:", b"list:", b"set:", b"zset:"]
@@ -271,12 +271,12 @@ fn no_operation_takes_more_than_was_said() {
                 encoded(&words)
             };
             let (demand, _) = node.demand(&op);
-            // From here on whatever is changed is copied.
+            // Force copy-on-write for all later changes.
             drop(node.engine.store_mut().pin());
             let before = node.held_bytes();
             node.apply(&op, rng.next()).expect("there is room");
             let taken = match words[0].as_slice() {
-                // It writes a string's last piece again and again, and gives the one before back.
+                // COPY rewrites a string's last chunk repeatedly, freeing the previous one.
                 b"COPY" => node.held_bytes().saturating_sub(before),
                 _ => node.engine.store().epoch_load().1,
             };
@@ -305,7 +305,7 @@ fn no_operation_takes_more_than_was_said() {
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
 fn the_limit_admits_whatever_room_was_made_for() {
-    /// What a leader makes room for beside what is asked for.
+    /// Extra headroom that a leader frees beyond the estimate.
     const AHEAD_BYTES: u64 = 64 << 10;
     for seed in seeds(12) {
         println!("seed {seed}");
@@ -315,7 +315,7 @@ fn the_limit_admits_whatever_room_was_made_for() {
             let typical = [10, 100, 1000, 8000][step / 300];
             let words = any_of_table(&mut rng, 1 + seed % 40, typical, node.now_ms);
             if words[0] == b"CAIRN.SNAPSHOT" || words[0] == b"CAIRN.DB" && words[1] == b"ROLLBACK" {
-                // A rollback brings back what was admitted once, and asks for nothing.
+                // A rollback restores previously admitted data and reserves nothing.
                 continue;
             }
             let op = encoded(&words);
@@ -340,7 +340,7 @@ fn the_limit_admits_whatever_room_was_made_for() {
     }
 }
 
-/// Writes and deletes of short strings, of many keys that lie anywhere or all in one slot.
+/// Returns a random write or delete of small strings, across slots or in a single one.
 fn any_of_strings(rng: &mut Rng, keys: u64) -> Vec<Vec<u8>> {
     let tag = if rng.one_in(3) { "{one}" } else { "" };
     let name = |rng: &mut Rng| format!("{tag}{}", rng.below(keys)).into_bytes();
@@ -411,14 +411,14 @@ fn what_is_said_to_find_room_finds_it() {
     apply_what_fits(10, false);
 }
 
-/// And snapshots can always be dropped, and deletes be done once they are.
+/// Also checks that snapshots can always be dropped, after which deletes succeed.
 #[test]
 #[ignore = "slow"]
 fn what_is_said_to_find_room_finds_it_beside_what_snapshots_keep() {
     apply_what_fits(4, true);
 }
 
-/// A snapshot taken or dropped, or everything deleted, now and then.
+/// Returns a random snapshot creation or drop, or FLUSHALL.
 fn any_of_snapshots(rng: &mut Rng, node: &Node) -> Vec<Vec<u8>> {
     let all = node.engine.store().snapshots().expect("a sound catalogue");
     let of = |word: &str, name: Vec<u8>| vec![b"CAIRN.SNAPSHOT".to_vec(), word.into(), name];
@@ -430,7 +430,7 @@ fn any_of_snapshots(rng: &mut Rng, node: &Node) -> Vec<Vec<u8>> {
     }
 }
 
-/// Applies whatever is said to find room, and nothing else, in pools without a limit of content.
+/// Applies only the operations predicted to fit, in pools without a memory limit.
 fn apply_what_fits(many: u64, snapshots: bool) {
     let mut all_denied = 0;
     for seed in seeds(many) {
@@ -494,7 +494,7 @@ fn apply_what_fits(many: u64, snapshots: bool) {
     assert!(all_denied > 0, "there was always room");
 }
 
-/// As a member is that is being sent the pool, or a client that is slow to take a long value.
+/// Models a snapshot transfer, or a slow client reading a large value.
 #[test]
 #[ignore = "slow"]
 fn who_holds_a_root_keeps_no_more_than_it_sees() {
@@ -509,7 +509,7 @@ fn who_holds_a_root_keeps_no_more_than_it_sees() {
     (0..2).for_each(|_| node.commit());
     let export = node.engine.store().export();
     for n in 0..200 {
-        // Another that comes and goes, as long reads do.
+        // A short-lived pin, as taken by slow reads.
         let other = node.engine.store_mut().pin();
         let op = set("new", n);
         let (demand, spare) = node.demand(&op);
@@ -550,7 +550,7 @@ fn what_is_denied_is_answered_and_not_done() {
         let oom = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
         let wanted = match entry {
             1 => format!("+OK\r\n{oom}+OK\r\n{oom}+OK\r\n"),
-            // The next entry begins anew.
+            // Denials do not carry over to the next entry.
             _ => "+OK\r\n".repeat(4),
         };
         assert_eq!(String::from_utf8(replies).expect("text"), wanted);
@@ -568,7 +568,7 @@ fn a_pool_that_runs_out_of_room_stops_its_replica() {
     assert!(errors.any(|error| error.contains("the pool is full")), "it grows for ever");
 }
 
-/// Names an argument of so many bytes that was sent ahead.
+/// Stages an argument of `len` bytes and returns an operation that references it.
 fn staged(node: &mut Node, len: usize, command: CommandId, words: &[&[u8]], at: usize) -> Vec<u8> {
     let (piece, id) = (vec![b's'; 1 << 20], 77u64);
     for offset in (0..len).step_by(piece.len()) {
@@ -676,8 +676,7 @@ fn a_long_result_of_bitop_is_made_once() {
     assert!(taken <= demand.bytes + SHARED_BYTES, "{taken} of {demand:?}");
 }
 
-/// Fills a node of 64 MiB with short keys, every `expiring`th with a deadline, until no more are
-/// admitted; returns how many there are.
+/// Fills a 64 MiB node with small keys, every `expiring`th with a TTL. Returns the key count.
 fn fill_with_short_keys(node: &mut Node, expiring: u64) -> u64 {
     node.engine.store_mut().set_limit_bytes(64 << 20);
     for n in 0.. {
@@ -708,7 +707,7 @@ fn a_full_node_takes_a_delete_of_many_keys() {
         let keys = fill_with_short_keys(&mut node, expiring);
         assert!(keys > 200_000, "{keys}");
         node.relieve();
-        // More than find room at once a node deletes in parts.
+        // A node splits deletes that do not fit at once.
         for (command, from) in [("DEL", 0), ("UNLINK", count)] {
             let mut words = vec![command.as_bytes().to_vec()];
             words.extend((from..from + count).map(|n| format!("k{:06}", n * 7919 % keys).into()));
@@ -722,7 +721,7 @@ fn a_full_node_takes_a_delete_of_many_keys() {
             let taken = node.engine.store().epoch_load().1;
             println!("{taken} bytes taken");
             assert!(taken <= demand.bytes, "{taken} of {demand:?}");
-            // A trial finds this figure where the estimate is too high.
+            // Speculative execution would measure this if the estimate were too high.
             assert!(room.takes(&Demand::of_nodes(taken), spare), "{command}: no room");
             node.relieve();
         }

@@ -1,10 +1,12 @@
-//! Every argument of every command that the engine answers, at the lengths and numbers around each inner limit.
+//! Boundary tests: every argument of every engine command, with lengths and numbers around each
+//! internal limit.
 //!
-//! No request may panic, stop the replica, meet damage, allocate what it merely claims, or change anything while it
-//! answers an error. Whatever it stores can be dumped and restored, and the pool checks clean.
+//! No request may panic, stop the replica, hit corruption, allocate an unverified claimed size, or
+//! change data while returning an error. Everything stored must survive DUMP and RESTORE, and the
+//! pool must check clean.
 //!
-//! The usual run has each limit and its neighbours. `CAIRN_EDGES=all` adds all lengths up to 48 below each limit, and
-//! the longest names. `CAIRN_COMMAND=name` takes the commands whose names begin so.
+//! The default run covers each limit and its neighbours. `CAIRN_EDGES=all` adds all lengths up to
+//! 48 below each limit, and the longest names. `CAIRN_COMMAND=name` selects commands by prefix.
 
 mod scene;
 mod values;
@@ -22,7 +24,8 @@ use self::values::{NUMBERS, REPEATS, Sort, is_thorough, lengths};
 use super::harness::{Rng, seeds};
 use super::requests::{Described, Style, TYPES, any_described, stream_of, type_of};
 
-/// Requests for what the rows do not describe: options of searches, and the languages within arguments.
+/// Request templates for syntax that the command table does not describe: search options and
+/// embedded languages.
 const WRITTEN: &str = include_str!("edges/requests.txt");
 
 fn is_wanted(spec: &Spec) -> bool {
@@ -67,13 +70,13 @@ fn spot_of(request: &Described, (word, arg): (usize, &Arg), group: Group) -> Spo
     Spot { word, bytes: 0..usual.len(), sort }
 }
 
-/// All values and bare words among some arguments.
+/// Flattens an argument spec to its values and keywords.
 fn leaves(args: &'static [Arg]) -> Vec<&'static Arg> {
     let of = |arg: &'static Arg| if arg.args.is_empty() { vec![arg] } else { leaves(arg.args) };
     args.iter().flat_map(of).collect()
 }
 
-/// The word of a request that stands for an argument.
+/// Returns an argument's index in a request.
 fn place_of(request: &Described, arg: &Arg) -> Option<usize> {
     request.args.iter().find(|(_, other)| std::ptr::eq(*other, arg)).map(|(word, _)| *word)
 }
@@ -86,7 +89,7 @@ fn name_keys(request: &mut Described, ty: &str) {
     }
 }
 
-/// Walks the arguments of a row for keys of one type; says whether any request of the row made sense.
+/// Tests each argument of a command on keys of one type. Returns whether any request was valid.
 fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -> bool {
     let style = Style { keys: 2, members: 3, typical: 3, now_ms: scene::NOW_MS };
     let args = leaves(spec.docs.args);
@@ -112,7 +115,7 @@ fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -
         let spots: Vec<Spot> = values.map(|value| spot_of(request, *value, spec.group)).collect();
         let word = place_of(request, arg);
         let own = spots.iter().find(|spot| Some(spot.word) == word);
-        // A name's length hardly depends on what the key holds, so the usual run has each with one form.
+        // Name length barely interacts with the value, so the default run tests each with one form.
         let is_name = own.is_some_and(|spot| spot.sort == Sort::Name);
         for words in own.iter().flat_map(|spot| spot.requests(&request.words)) {
             let picked = Form::ALL[rng.below(4) as usize];
@@ -130,7 +133,7 @@ fn walk_row(spec: &'static Spec, ty: &str, rng: &mut Rng, faults: &mut Faults) -
     has_sense
 }
 
-/// Asks with values at several spots at once, as sums and differences of numbers need them.
+/// Mutates several spots at once, to exercise arithmetic between arguments.
 fn ask_with_several(
     scene: &mut Scene,
     words: &Words,
@@ -141,7 +144,7 @@ fn ask_with_several(
     let spots: Vec<_> = spots.iter().filter(|spot| spot.sort != Sort::Name).take(8).collect();
     for _ in 0..spots.len() * if is_thorough() { 40 } else { 1 } {
         let mut words = words.clone();
-        // From the end, so that the places of the others stay.
+        // Go backwards, so that earlier offsets stay valid.
         for spot in spots.iter().rev() {
             if !rng.one_in(3) {
                 let value = spot.sort.any(&words[spot.word][spot.bytes.clone()], rng);
@@ -152,7 +155,7 @@ fn ask_with_several(
     }
 }
 
-/// Walks the rows that `is_taken` picks.
+/// Tests the commands selected by `is_taken`.
 fn walk_rows(is_taken: impl Fn(&Spec) -> bool) {
     let (mut faults, mut senseless) = (Faults::default(), BTreeSet::new());
     let written_rows: BTreeSet<_> = written().map(|(spec, ..)| spec.name).collect();
@@ -201,7 +204,7 @@ fn every_argument_of_commands_that_read() {
     walk_rows(|spec| spec.answered_by == AnsweredBy::Read);
 }
 
-/// The requests of [`WRITTEN`], each with its row and its spots.
+/// Parses [`WRITTEN`] into requests with their command spec and spots.
 fn written() -> impl Iterator<Item = (&'static Spec, Words, Vec<Spot>)> {
     WRITTEN.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).map(|line| {
         let (mut words, mut spots) = (vec![Vec::new()], Vec::new());
@@ -266,7 +269,7 @@ fn every_part_of_queries_paths_and_scripts() {
     faults.assert_none();
 }
 
-/// The contents of payloads that have a string of this length in each place where one stands.
+/// Returns payload bodies with a string of `len` bytes in each possible position.
 fn contents_with(len: usize) -> Vec<Vec<u8>> {
     let long = vec![b'v'; len];
     let mut string = Vec::new();
@@ -295,10 +298,10 @@ fn every_length_and_count_within_a_payload() {
     let counts = NUMBERS.iter().filter_map(|number| number.parse().ok());
     for count in counts.map(write::length) {
         let count = count.as_bytes();
-        // Each kind with a count that it cannot keep, and with a packed string that claims as much.
+        // Each type with a false count, and with a compressed string claiming that length.
         contents.extend((0..=33).map(|kind| [&[kind][..], count, b"\x01a"].concat()));
         contents.extend((0..=33).map(|kind| [&[kind, 0xc3, 2][..], count, b"\x00a"].concat()));
-        // Each number of a stream, as far as it is one byte long.
+        // Replace each single-byte number in a stream.
         let stream = [&[write::STREAM][..], &stream_of(2, 1, b"v", [b"g", b"c"])].concat();
         let places = (1..stream.len()).filter(|at| (1..3).contains(&stream[*at]));
         contents.extend(places.map(|at| [&stream[..at], count, &stream[at + 1..]].concat()));

@@ -1,4 +1,4 @@
-//! Eviction is an operation like any other: what its proposer chose, every replica deletes.
+//! Eviction is an ordinary operation: every replica deletes the keys that the proposer selected.
 
 use cairn_engine::{Eviction, EvictionPolicy, encode_fill_limit, encode_memory, state_hash};
 
@@ -6,8 +6,8 @@ use super::harness::{Replica, Rng, seeds};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// Runs a history under a limit, evicting as a leader would; crashes now and then, after which the
-/// sketch is empty and the log must say the same.
+/// Runs a history under a memory limit, evicting as a leader would. Random crashes lose the access
+/// metadata, and replay must still give the same state.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 fn a_replay_evicts_and_refuses_the_same() {

@@ -1,5 +1,5 @@
-//! Hash fields with deadlines: random histories against std's maps and on two replicas, with the passing
-//! of time, reclaiming, commits, crashes and recoveries among the operations.
+//! Hash field TTLs: random histories on two replicas against a map model, interleaved with clock
+//! advances, active expiry, checkpoints and crashes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const START_MS: u64 = 1_700_000_000_000;
 
 type Fields = BTreeMap<String, (String, Option<u64>)>;
 
-/// What Redis would hold and say.
+/// A model of Redis's state and replies.
 struct Model {
     hashes: BTreeMap<String, Fields>,
     now_ms: u64,
@@ -44,7 +44,7 @@ impl Model {
         self.expire();
         let now_ms = self.now_ms;
         let fields = self.hashes.entry(words[1].clone()).or_default();
-        // The arguments behind FIELDS and their number.
+        // The arguments after `FIELDS count`.
         let at = words.iter().position(|word| word == "FIELDS").map_or(2, |at| at + 2);
         let (named, has) = (&words[at.min(words.len())..], |word| words.iter().any(|w| w == word));
         let time = |fallback: Option<u64>| {
@@ -193,7 +193,7 @@ fn command(rng: &mut Rng, fields: u64, now_ms: u64) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).chain(rest).collect()
 }
 
-/// Has the first replica choose what has expired, and both reclaim it.
+/// Selects expired fields on the first replica and deletes them on both.
 fn reclaim(replicas: &mut [Replica; 2], most: usize) {
     let now_ms = replicas[0].now_ms;
     let chosen = replicas[0].engine.expired(now_ms, &mut PassedOver::default(), most);

@@ -1,4 +1,4 @@
-//! One replica over a heap, with the log that a crash would replay.
+//! A heap-backed test replica with a log for crash recovery.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const CAPACITY_BYTES: u64 = 48 << 20;
 const OPTIONS: PoolOptions =
     PoolOptions { capacity_bytes: CAPACITY_BYTES, new_hash_key: [3, 5], new_uuid: [9; 16] };
 
-/// An engine with what a connection and a log know.
+/// An engine with connection and log state.
 pub struct Replica {
     pub engine: Engine,
     pub db: Db,
@@ -30,7 +30,7 @@ pub struct Replica {
     committer: Committer,
     mem: Arc<Mem>,
     index: u64,
-    /// Entries that no committed root contains.
+    /// Entries since the last checkpoint.
     log: Vec<Vec<u8>>,
 }
 
@@ -49,12 +49,12 @@ impl Replica {
             index: 0,
             log: Vec::new(),
         };
-        // As whoever leads does first.
+        // A leader does this first.
         replica.propose(encode_upgrade_5, 0);
         replica
     }
 
-    /// Runs one command as the server would: by its row, as a read or as an entry.
+    /// Runs a command as the server would: as a read or a log entry, per the command table.
     pub fn run(&mut self, argv: &[Vec<u8>]) -> Vec<u8> {
         self.run_staged(argv, &[])
     }
@@ -90,7 +90,7 @@ impl Replica {
         reply
     }
 
-    /// Logs the operation that a trial has come to, and keeps the trial in its place.
+    /// Logs a dry run's operation and keeps the speculative writes instead of applying it.
     pub fn keep(&mut self, encode: impl FnOnce(&mut Vec<u8>), seed: u64) {
         self.log.push(self.entry(encode, seed));
         self.index += 1;
@@ -112,20 +112,20 @@ impl Replica {
         entry
     }
 
-    /// Commits, and checks every block of the pool.
+    /// Checkpoints, then verifies every block of the pool.
     pub fn assert_sound(&mut self) {
         self.commit();
         let report = cairn_store::check::check(self.mem.clone(), true, &mut |_, _| {}).unwrap();
         assert!(report.is_clean(), "{report:?}");
     }
 
-    /// Makes what was applied durable; the log is purged up to there.
+    /// Checkpoints the pool and truncates the log.
     pub fn commit(&mut self) {
         self.committer.commit_now(self.engine.store_mut()).unwrap();
         self.log.clear();
     }
 
-    /// Dies and starts again over a medium of which somebody changed bytes: `damage` gets all of it.
+    /// Restarts after letting `damage` modify the raw storage.
     pub fn restart_damaged(&mut self, damage: impl FnOnce(&mut Vec<u8>)) {
         self.commit();
         let len = self.mem.media().len() as usize;
@@ -136,7 +136,7 @@ impl Replica {
         self.crash_and_recover();
     }
 
-    /// Dies and starts again: the committed root, and the log on top of it.
+    /// Restarts from the last checkpoint and replays the log.
     pub fn crash_and_recover(&mut self) {
         let (store, committer, opened) = Store::open(self.mem.clone(), &OPTIONS).unwrap();
         self.engine = Engine::new(store);
@@ -159,7 +159,7 @@ fn apply(engine: &mut Engine, entry: &[u8], index: u64, w: &mut Writer<'_>) -> E
     effects
 }
 
-/// Applies operations whose replies and effects somebody wants.
+/// An executor that collects replies and effects.
 struct Told<'t, 'w> {
     engine: &'t mut Engine,
     w: &'t mut Writer<'w>,
@@ -187,7 +187,8 @@ pub struct Kept {
     pub deadline_ms: Option<u64>,
 }
 
-/// A value. Of a stream in trees all but times, which may pass without a change that is told.
+/// Serializes a value for comparison. Omits a tree stream's timestamps, which may change without
+/// notification.
 fn value<'a>(store: &'a Store, record: &Record<'a>) -> cairn_store::Result<Vec<u8>> {
     if let Some(tree) = store.tree(record).filter(|_| record.ty() == Type::Hash) {
         let mut out = Vec::new();
@@ -238,12 +239,12 @@ pub fn content(store: &Store) -> Vec<Kept> {
     out
 }
 
-/// The reply of an integer.
+/// Encodes an integer reply.
 pub fn int(n: impl TryInto<i64>) -> Vec<u8> {
     format!(":{}\r\n", n.try_into().unwrap_or(i64::MAX)).into_bytes()
 }
 
-/// The reply of a string.
+/// Encodes a bulk string reply.
 pub fn bulk(bytes: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
 }

@@ -1,6 +1,6 @@
-//! A command touches no keys but those that its row finds among the arguments: by these its user is judged, and
-//! the shard is chosen that executes it. Keys, groups and members are called like options here, and words are
-//! moved, doubled and left out, so that two readings of one request would come apart.
+//! A command must touch only the keys that its key specs find, since ACL checks and routing rely on
+//! them. These tests name keys, groups and members like options, and move, duplicate and drop
+//! arguments, to expose any disagreement between the two parsers.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use super::requests::{Style, any_request};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// Names of keys that are words of commands too.
+/// Key names that are also command keywords.
 const NAMES: [&str; 12] = [
     "STREAMS",
     "keys",
@@ -31,18 +31,18 @@ const NAMES: [&str; 12] = [
     "weights",
 ];
 
-/// Commands for which the right to read a key is enough, as in Redis: they change how its value is kept, or what a
-/// group has delivered of it.
+/// Commands that need only read permission, as in Redis: they change just an encoding or a group's
+/// delivery state.
 const CHANGE_NO_CONTENT: [&str; 2] = ["pfdebug", "xreadgroup"];
 
-/// Commands that name keys by patterns, or other databases: who may not touch all keys may not execute them so.
+/// Whether a request accesses keys by pattern, which requires permission for all keys.
 fn names_others(spec: &Spec, words: &[Vec<u8>]) -> bool {
     let is = |word: &Vec<u8>, other: &str| word.eq_ignore_ascii_case(other.as_bytes());
     matches!(spec.id, CommandId::Sort | CommandId::SortRo)
         && words.iter().any(|word| is(word, "BY") || is(word, "GET"))
 }
 
-/// The rows whose commands touch the keys that they name, and no others.
+/// Returns the commands that touch only the keys they name.
 fn rows() -> Vec<&'static Spec> {
     let answered = [AnsweredBy::Read, AnsweredBy::Write, AnsweredBy::Attempt];
     let rows = TABLE.iter().filter(|spec| answered.contains(&spec.answered_by));
@@ -51,7 +51,7 @@ fn rows() -> Vec<&'static Spec> {
         .collect()
 }
 
-/// Has all these keys hold something of the type that a group of commands is about.
+/// Fills these keys with values of a command group's type.
 fn fill(replica: &mut Replica, names: &[&str], group: Group, value: &str) {
     let commands: &[&str] = match group {
         Group::Hash => &["HSET KEY member:0 VALUE member:1 1"],
@@ -88,14 +88,13 @@ fn fill(replica: &mut Replica, names: &[&str], group: Group, value: &str) {
     }
 }
 
-/// The words that options of a command begin with.
+/// Returns a command's option keywords.
 fn tokens(args: &'static [Arg]) -> Vec<&'static str> {
     let own = args.iter().map(|arg| arg.token).filter(|token| !token.is_empty());
     own.chain(args.iter().flat_map(|arg| tokens(arg.args))).collect()
 }
 
-/// A request for a command of this row that may well be misread: options stand in another order, and whatever has a
-/// name is called like one of them.
+/// Returns an easily misparsed request: options are reordered, and names look like keywords.
 fn odd_request(rng: &mut Rng, spec: &'static Spec) -> Vec<Vec<u8>> {
     let style = Style { keys: 2, members: 2, typical: 2, now_ms: START_MS };
     let mut words = any_request(rng, spec, style);
@@ -135,7 +134,8 @@ fn odd_request(rng: &mut Rng, spec: &'static Spec) -> Vec<Vec<u8>> {
     words
 }
 
-/// Executes a request where some keys hold `value`; the reply, what there was before, and what there is afterwards.
+/// Runs a request with the keys `others` holding `value`. Returns the reply and the contents before
+/// and after.
 fn outcome(
     (spec, words): (&'static Spec, &[Vec<u8>]),
     judged: &[&str],
@@ -148,7 +148,7 @@ fn outcome(
     let before = content(replica.engine.store());
     let slices: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let reply = match blocking::read(spec, 0, Argv::from(&slices[..])) {
-        // What is tried for whoever may wait.
+        // Run a blocking command's non-blocking form.
         Some(Ok(attempt)) => {
             let op = OpRef::decode(&attempt.op).expect("encoded");
             replica.propose(|out| encode_op(out, op.command, op.db, op.argv()), 1)
@@ -167,7 +167,7 @@ fn a_command_touches_no_keys_but_those_that_its_user_is_asked_about() {
     for seed in seeds(1) {
         println!("seed {seed}");
         let mut rng = Rng(seed);
-        // More of those whose keys may stand anywhere.
+        // Test commands with movable keys more often.
         let is_movable = |spec: &&&Spec| spec.flags.contains(Flags::MOVABLEKEYS);
         let movable = rows.iter().filter(is_movable).cycle().take(6000);
         let each = rows.iter().cycle().take(rows.len() * 20);

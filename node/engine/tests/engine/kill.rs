@@ -1,5 +1,5 @@
-//! A process may be killed between any two stores. The next one goes on behind the last entry that was done,
-//! with what the pool's pages and the resume file hold, and replays nothing.
+//! A process may be killed between any two memory stores. The next one resumes after the last
+//! completed entry, from the pool's pages and the resume file, without replay.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -25,14 +25,14 @@ const OPTIONS: PoolOptions =
 const START_MS: u64 = 1_700_000_000_000;
 const ENTRIES: u64 = 700;
 
-/// A process with a pool: what it has applied, and what each entry has left.
+/// A simulated process and its pool.
 struct Process {
     engine: Engine,
     committer: Committer,
     pass: Evacuation,
 }
 
-/// An entry, and what all data come to behind it.
+/// An applied entry and the resulting state hash.
 struct Done {
     ops: Vec<Vec<u8>>,
     now_ms: u64,
@@ -52,7 +52,7 @@ impl Process {
             let op = OpRef::decode(op).unwrap();
             self.engine.apply(&op, &at, &mut Writer::suppressed()).unwrap();
             if index.is_multiple_of(7) {
-                // As a long read does that stands between two operations.
+                // Simulate a slow read between two operations.
                 drop(self.engine.store_mut().pin());
             }
         }
@@ -67,7 +67,7 @@ impl Process {
         self.committer.commit_now(self.engine.store_mut()).unwrap();
     }
 
-    /// Commits or frees space now and then, as a shard does beside the entries.
+    /// Randomly checkpoints or frees space, as a shard does in the background.
     fn rest(&mut self, rng: &mut Rng) {
         let store = self.engine.store_mut();
         match rng.below(12) {
@@ -79,7 +79,7 @@ impl Process {
         }
     }
 
-    /// Runs operations and takes them back, as a script does before it is proposed.
+    /// Runs operations and rolls them back, like a script's dry run.
     fn try_out(&mut self, ops: &[Vec<u8>], now_ms: u64) {
         self.engine.begin_trial(false);
         let ops = ops.iter().map(|op| OpRef::decode(op).unwrap());
@@ -92,7 +92,7 @@ impl Process {
     }
 }
 
-/// An entry of any commands that write.
+/// Returns an entry of random writes.
 fn any_entry(rng: &mut Rng, now_ms: u64) -> Vec<Vec<u8>> {
     let style = Style { keys: 6, members: 40, typical: 30, now_ms };
     let mut ops = Vec::new();
@@ -144,7 +144,7 @@ fn image(pool: &Path, to: &Path) {
     pass_off(to).unwrap();
 }
 
-/// Goes on with an image of a process that had done so many entries; says whether it could without a replay.
+/// Restarts from an image taken after `upto` entries. Returns whether it resumed without replay.
 fn go_on(image: &Path, upto: u64, done: &[Done]) -> bool {
     let (mut store, committer, opened) = Store::open_file(image, &OPTIONS).unwrap();
     let resumed = store.resume(BOOT, (Term(1), LogIndex(u64::MAX))).unwrap();
@@ -165,7 +165,7 @@ fn go_on(image: &Path, upto: u64, done: &[Done]) -> bool {
             "entry {applied}, resumed {resumed}"
         );
     }
-    // The entries that follow do the same as ever.
+    // Later entries must give the same results as in the original run.
     let next = applied.0 as usize;
     for (entry, index) in done.iter().skip(next).take(25).zip(applied.0 + 1..) {
         process.apply(index, &entry.ops, entry.now_ms);
@@ -197,7 +197,7 @@ fn run(seed: u64) -> [u64; 2] {
     for index in 1..=ENTRIES {
         if rng.one_in(8) {
             let (pool, killed) = (pool.clone(), Rc::clone(&killed));
-            // Some are of the savepoint itself, which comes last.
+            // Some kills hit the savepoint itself, which is written last.
             let stores = [20, 200, 2000][rng.below(3) as usize];
             moments::look_after(rng.below(stores), move || {
                 let to = pool.with_extension(index.to_string());
@@ -208,11 +208,12 @@ fn run(seed: u64) -> [u64; 2] {
         now_ms += rng.below(2000);
         let ops = if index == 1 { vec![fill_limit.clone()] } else { any_entry(&mut rng, now_ms) };
         if rng.one_in(4) {
-            // Other operations than those that follow: these would cover its traces.
+            // Use different operations than the next entry, which would mask an incomplete
+            // rollback.
             process.try_out(&any_entry(&mut rng, now_ms), now_ms);
         }
         process.apply(index, &ops, now_ms);
-        // It may have been to come later than this entry.
+        // Cancel the kill if it has not fired during this entry.
         moments::look_no_more();
         done.push(Done { ops, now_ms, hash: process.hash() });
         process.rest(&mut rng);
@@ -228,8 +229,8 @@ fn run(seed: u64) -> [u64; 2] {
     counts
 }
 
-/// Any commands that write, snapshots, rollbacks, commits and evacuation, and what a process leaves that is killed
-/// between any two stores.
+/// Kills at random points in a workload of writes, snapshots, rollbacks, checkpoints and
+/// compaction.
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]

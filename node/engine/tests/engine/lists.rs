@@ -1,5 +1,5 @@
-//! Random histories of lists against vectors, small and large, with commits, crashes and
-//! recoveries among the operations.
+//! Random histories of small and large lists against a `Vec` model, interleaved with checkpoints
+//! and crashes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::harness::{Replica, Rng, content, seeds};
 use crate::harness::{bulk, int};
 
 const START_MS: u64 = 1_700_000_000_000;
-/// Around the steps from packed to chunks, to blobs of their own, and to chunks of those.
+/// Lengths around the transitions from packed to chunked, to separate blobs, and to chunked blobs.
 const LENGTHS: [u64; 8] = [0, 1, 8, 60, 253, 999, 1020, 16_368];
 
 type Lists = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
@@ -31,7 +31,7 @@ fn array(elements: &[Vec<u8>]) -> Vec<u8> {
     reply
 }
 
-/// One operation on both.
+/// Runs one random operation on the replica and the model.
 fn step(replica: &mut Replica, lists: &mut Lists, rng: &mut Rng) {
     let name = key(rng);
     let list = lists.entry(name.clone()).or_default();

@@ -1,5 +1,5 @@
-//! The engine as a whole, through its public face: against a model, against
-//! redis-server, and over a damaged pool.
+//! Integration tests of the engine's public API: against models, against redis-server, and on
+//! corrupt pools.
 //!
 //! `CAIRN_SEEDS=N` runs N seeds of each, `CAIRN_SEED=S` replays one.
 

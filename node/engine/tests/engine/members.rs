@@ -1,5 +1,5 @@
-//! Random histories of hashes and sets against std's, small and large ones, with the passing of
-//! time, commits, crashes and recoveries among the operations.
+//! Random histories of small and large hashes and sets against a model, interleaved with clock
+//! advances, checkpoints and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +71,7 @@ impl Entry {
     }
 }
 
-/// What Redis would hold.
+/// A model of Redis's state.
 #[derive(Default)]
 struct Model {
     keys: BTreeMap<Vec<u8>, Entry>,
@@ -84,7 +84,7 @@ impl Model {
         self.keys.retain(|_, entry| entry.deadline_ms.is_none_or(|at| at > now_ms));
     }
 
-    /// The entry to change, and what is left of it afterwards.
+    /// Updates an entry, creating it from `new` if missing and deleting it if empty.
     fn change<T>(&mut self, key: &[u8], new: Entry, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entry = self.keys.remove(key).unwrap_or(new);
         let result = change(&mut entry);
@@ -101,7 +101,7 @@ impl Model {
         }
     }
 
-    /// Makes the effect of a command; the reply that is wanted, unless it depends on a draw.
+    /// Applies a command and returns the expected reply, or `got` if the reply is random.
     fn run(&mut self, argv: &[Vec<u8>], got: &Value) -> Value {
         let (name, key) = (String::from_utf8(argv[0].clone()).unwrap(), &argv[1]);
         let count = |n: usize| Value::Int(n as i64);
@@ -207,7 +207,7 @@ impl Model {
         }
     }
 
-    /// Takes what was drawn out of the set, to which it must have belonged.
+    /// Removes the popped members, which must have been in the set.
     fn popped(&mut self, key: &[u8], got: &Value) {
         let Value::Array(popped) = got else { panic!("{got:?}") };
         if popped.is_empty() {
@@ -222,7 +222,7 @@ impl Model {
             if left * 5 > popped.len() || set.encoding != "hashtable" {
                 return;
             }
-            // Little is left: the set was made anew.
+            // Few members remain, so the set was rebuilt.
             let Kind::Set(members) = &set.kind else { unreachable!() };
             let small = left <= 128 && members.iter().all(|member| member.len() <= 64);
             set.encoding = if small { "listpack" } else { "hashtable" };
@@ -274,7 +274,7 @@ fn member(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-/// How many names a command gets: mostly few, now and then so many that a collection grows large.
+/// Returns an argument count: usually small, occasionally enough to make a collection large.
 fn how_many(rng: &mut Rng) -> u64 {
     match rng.below(20) {
         0 => 200 + rng.below(400),
@@ -373,7 +373,7 @@ fn show(argv: &[Vec<u8>]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Every key with all its members, and no others.
+/// Asserts that the replica and the model have the same keys and members.
 fn compare(replica: &mut Replica, model: &mut Model) {
     model.expire();
     let mut left = model.keys.clone();
@@ -394,7 +394,7 @@ fn compare(replica: &mut Replica, model: &mut Model) {
     assert!(left.is_empty(), "lost: {:?}", left.keys());
 }
 
-/// What a reply lists, each name once.
+/// Parses a reply into a collection, asserting that it has no duplicates.
 fn kind_of(reply: &Value, like: &Kind) -> Kind {
     let Value::Array(items) = reply else { panic!("{reply:?}") };
     let items: Vec<Vec<u8>> = items.iter().map(|item| item.as_bytes().unwrap().to_vec()).collect();

@@ -1,6 +1,6 @@
-//! Merges against a model, with crashes, moves between shards, trials and branches of branches.
+//! Merges against a model, with crashes, migrations, speculative execution and nested branches.
 //!
-//! The model gets its three sides from ordinary reads. It remembers each base itself.
+//! The model reads both sides with ordinary commands and tracks each merge base itself.
 
 mod cases;
 mod model;
@@ -26,9 +26,9 @@ struct World {
     moving: Option<Move>,
     first: Db,
     branches: BTreeMap<Db, Branch>,
-    /// Writes keep to these keys, so that the sides meet often.
+    /// Writes use only these keys, so that conflicts are common.
     keys: [u64; 3],
-    /// The kinds of things that have happened.
+    /// The cases covered so far.
     met: BTreeSet<String>,
 }
 
@@ -195,7 +195,7 @@ impl World {
         self.met.insert("crash".into());
     }
 
-    /// Sends the family to another shard, or the rest of it.
+    /// Starts or finishes migrating the family to another shard.
     fn go_on_moving(&mut self) {
         let Some(moving) = self.moving.take() else {
             self.moving = Some(Move::begin(&mut self.shard, self.first));

@@ -1,5 +1,5 @@
-//! Random histories against std's maps: replies and state, with the passing of time, reclaiming,
-//! staged arguments, commits, crashes and recoveries among the operations.
+//! Random histories against a map model, comparing replies and state, interleaved with clock
+//! advances, active expiry, staged arguments, checkpoints and crashes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use cairn_store::Db;
 use crate::harness::{Replica, Rng, content, int, seeds};
 
 const START_MS: u64 = 1_700_000_000_000;
-/// Around the store's step from values in one block to values in chunks, and the encodings' steps.
+/// Lengths around the encoding thresholds and the transition to chunked values.
 const LENGTHS: [u64; 9] = [0, 1, 3, 20, 44, 45, 1000, 16_368, 40_000];
 
 #[derive(Clone, Debug, PartialEq)]
@@ -20,7 +20,7 @@ struct Entry {
     deadline_ms: Option<u64>,
 }
 
-/// What Redis would hold and say.
+/// A model of Redis's state and replies.
 struct Model {
     dbs: Vec<BTreeMap<Vec<u8>, Entry>>,
     db: usize,
@@ -57,7 +57,7 @@ impl Model {
         &mut self.dbs[self.db]
     }
 
-    /// The reply to a command, whose effect is made.
+    /// Applies a command and returns its reply.
     fn run(&mut self, argv: &[Vec<u8>]) -> Vec<u8> {
         self.expire();
         let name = String::from_utf8(argv[0].to_ascii_uppercase()).unwrap();
@@ -115,7 +115,7 @@ impl Model {
             "OBJECT" => bulk(self.map().get(&argv[2]).map(|e| e.encoding.as_bytes())),
             other => unreachable!("{other}"),
         };
-        // A deadline may lie in the past from the start.
+        // The new expiry time may already be in the past.
         self.expire();
         reply
     }
@@ -376,7 +376,7 @@ fn reclaim(replica: &mut Replica, model: &mut Model, rng: &mut Rng) {
     assert_eq!(u64::from(replica.effects.expired), expired.min(limit));
 }
 
-/// A value that came in pieces ahead of its command, whether or not it is large.
+/// Runs a command whose value, of any size, is staged in chunks.
 fn staged(replica: &mut Replica, model: &mut Model, rng: &mut Rng) {
     let (id, bytes) = (rng.next(), value(rng));
     let mut offset = 0;
@@ -408,7 +408,7 @@ fn assert_same(argv: &[Vec<u8>], got: &[u8], wanted: &[u8]) {
     panic!("{argv:?}\n   got {}\nwanted {}", short(got), short(wanted));
 }
 
-/// Every key of every database, and no others.
+/// Asserts that the replica and the model have the same keys in every database.
 fn compare(replica: &mut Replica, model: &mut Model) {
     let now_ms = model.now_ms;
     model.expire();

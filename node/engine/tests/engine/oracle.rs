@@ -1,9 +1,9 @@
-//! Random commands, sensible and not, put to redis-server and to the engine: the same bytes come
-//! back, in RESP2 and RESP3. The oracle is Debian's redis-server 7.0.
+//! Differential tests: random valid and invalid commands must get identical RESP2 and RESP3 replies
+//! from the engine and Debian's redis-server 7.0.
 //!
-//! Not compared: MEMORY USAGE and OBJECT IDLETIME, which tell of the implementation; the order of
-//! KEYS and SCAN, which follows another hash; PTTL and TTL beyond a second, since time passes at
-//! the server while it stands still here.
+//! Not compared: MEMORY USAGE and OBJECT IDLETIME, which are implementation-specific; the order of
+//! KEYS and SCAN, which depends on the hash; and PTTL and TTL more precisely than a second, since
+//! the server's clock keeps running.
 
 #[path = "../../../../protocol/tests/redis/mod.rs"]
 mod redis;
@@ -121,7 +121,7 @@ const INTEGERS: &[&str] = &[
     "+1",
     "01",
 ];
-/// Long enough for the server's clock not to matter, or senseless, or past.
+/// TTLs that are long enough to ignore the server's clock, invalid, or in the past.
 const SECONDS: &[&str] = &[
     "100000",
     "200000",
@@ -147,7 +147,7 @@ const UNIX: &[&str] = &[
     "9223372036854775807",
     "abc",
 ];
-/// The databases from 16 on exist only here.
+/// Excludes databases 16 and up, which only Cairn has.
 const DBS: &[&str] = &["0", "1", "2", "15", "-1", "abc", "2147483648"];
 const PATTERNS: &[&str] =
     &["*", "a", "?", "[a-b]", "[^a]", "{t}*", "*t*", "\\a", "[", "[]", "n[u", "t?x[a-z]", ""];
@@ -220,7 +220,7 @@ const GRAMMAR: &[&str] = &[
     "PEXPIRETIME K",
 ];
 
-/// A request by the grammar; now and then a word is lost or one too many.
+/// Generates a request from the grammar, occasionally with a missing or extra argument.
 fn request(rng: &mut Rng) -> Vec<Vec<u8>> {
     let mut argv = Vec::new();
     let mut rest = rng.pick(GRAMMAR);
@@ -293,7 +293,7 @@ fn redis_server_gives_the_same_replies() {
                 continue;
             }
             if argv[0].eq_ignore_ascii_case(b"DBSIZE") {
-                // Redis counts an expired key until something meets it.
+                // Redis counts an expired key until it is accessed.
                 redis.ask(&["SCAN", "0", "COUNT", "1000"].map(Vec::from));
             }
             replica.now_ms = redis.now_ms();
@@ -371,7 +371,8 @@ fn values_travel_to_redis_server_and_back() {
     }
 }
 
-/// All of a stream, its groups and what is pending: what redis-server says of it before and after.
+/// Compares redis-server's view of a stream, its groups and pending entries before and after a
+/// round trip.
 #[needs(redis)]
 #[test]
 fn streams_travel_to_redis_server_and_back() {
@@ -422,7 +423,7 @@ fn streams_travel_to_redis_server_and_back() {
     }
 }
 
-/// What XINFO says of a stream, but for how many nodes it has.
+/// Returns XINFO's fields, except the radix tree statistics.
 fn known(reply: &[u8]) -> Vec<String> {
     let Some(Value::Array(fields)) = decode(reply) else { return vec![format!("{reply:?}")] };
     let fields = fields
@@ -431,7 +432,7 @@ fn known(reply: &[u8]) -> Vec<String> {
     fields.map(|pair| format!("{pair:?}")).collect()
 }
 
-/// The elements of a reply, in an order of their own: those of sets and hashes have none.
+/// Returns a reply's elements sorted, since sets and hashes are unordered.
 fn elements(reply: &[u8]) -> Vec<String> {
     let Some(Value::Array(elements)) = decode(reply) else { return vec![format!("{reply:?}")] };
     let mut elements: Vec<String> = elements.iter().map(|element| format!("{element:?}")).collect();
@@ -481,7 +482,7 @@ fn compare(argv: &[Vec<u8>], ours: &[u8], theirs: &[u8]) {
     panic!("{argv:?}\n  ours {}\ntheirs {}", ours.escape_ascii(), theirs.escape_ascii());
 }
 
-/// The names of a KEYS or SCAN reply in an order of their own; other replies are none of this.
+/// Returns the sorted names of a KEYS or SCAN reply; None for other replies.
 fn sorted(argv: &[Vec<u8>], reply: &[u8]) -> Option<Vec<String>> {
     let names = match (argv[0].to_ascii_uppercase().as_slice(), decode(reply)?) {
         (b"KEYS", Value::Array(names)) => names,

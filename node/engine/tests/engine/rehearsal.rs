@@ -1,4 +1,4 @@
-//! What was rehearsed is what is done: for random commands of every kind.
+//! Applying a dry run's operations reproduces it exactly, for random commands of every kind.
 
 use cairn_engine::{At, ENGINE_VERSION, Rehearsal, encode_exec, state_hash};
 use cairn_protocol::command::{Flags, resolve};
@@ -10,15 +10,15 @@ use super::requests::{Style, any_request, any_write, writes};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// A poll of a consumer group that found nothing. It changes the consumer's time in the trial, but is not logged: the
-/// engine keeps that time beside the pool.
+/// An empty consumer group poll. It updates the consumer's last-seen time speculatively but is not
+/// logged; the engine tracks that time outside the pool.
 struct IdlePoll {
     words: Vec<Vec<u8>>,
     hash_before: u64,
 }
 
 impl IdlePoll {
-    /// All that clients can see of the streams that it names.
+    /// Returns the client-visible state of the polled streams.
     fn streams(&self, replica: &Replica) -> Vec<u8> {
         let (mut replies, at) = (Vec::new(), At { now_ms: replica.now_ms, seed: 0 });
         for key in &self.words {
@@ -30,8 +30,8 @@ impl IdlePoll {
     }
 }
 
-/// Begins a trial, and executes up to `most` random commands in it; the replies of those that were recorded.
-/// An idle poll ends the commands.
+/// Dry-runs up to `most` random commands, stopping at an idle poll. Returns the replies of the
+/// recorded ones.
 fn rehearse(
     replica: &mut Replica,
     rng: &mut Rng,
@@ -40,9 +40,9 @@ fn rehearse(
 ) -> (Rehearsal, Vec<Vec<u8>>, Option<IdlePoll>) {
     let style = Style { keys: 4, members: 200, typical: 40, now_ms: START_MS };
     let style = if rng.one_in(8) { style } else { Style { members: 12, typical: 4, ..style } };
-    // Of an operation that an entry begins with.
+    // Use the timestamp and seed of an entry's first operation.
     let mut rehearsal = Rehearsal::new(At { now_ms: replica.now_ms, seed }, ENGINE_VERSION);
-    // One that may be paused lies on a branch.
+    // Pausable speculation runs on a copy of the root.
     replica.engine.begin_trial(rng.one_in(4));
     let mut told = Vec::new();
     for _ in 0..rng.below(most) {
@@ -90,7 +90,7 @@ fn what_was_rehearsed_leaves_no_trace_and_is_what_is_done() {
             replica.engine.end_trial().unwrap();
             assert_eq!(hash(&replica), before, "seed {seed}, step {step}: a trace");
             if rng.one_in(20) {
-                // As after a script that was cut off: no later write seals its blocks again.
+                // As after an aborted script: no later write reseals its blocks.
                 replica.assert_sound();
             }
             let reply = replica.propose(|out| encode_exec(out, rehearsal.operations()), step);

@@ -1,5 +1,5 @@
-//! Requests made from the command table: a row's arguments say what they may look like, so that a
-//! command which comes later is asked with the others.
+//! Generates requests from the command table's argument specs, so that new commands are covered
+//! automatically.
 
 use cairn_engine::rdb::Target;
 use cairn_engine::rdb::stream::{Nodes, raw_bytes};
@@ -10,11 +10,11 @@ use cairn_store::Db;
 
 use super::harness::Rng;
 
-/// Types of values. A key's name begins with that of its own.
+/// Value types. Each key's name starts with its type.
 pub const TYPES: [&str; 10] =
     ["string", "hash", "list", "set", "zset", "stream", "sketch", "json", "vectors", "suggestions"];
 
-/// Which of them the commands of a chapter are for; `None` if for any.
+/// Returns the index of a command group's value type; `None` if it accepts any.
 pub fn type_of(group: Group) -> Option<usize> {
     match group {
         Group::String | Group::Bitmap => Some(0),
@@ -31,25 +31,25 @@ pub fn type_of(group: Group) -> Option<usize> {
     }
 }
 
-/// What requests are about.
+/// Parameters for generated requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Style {
     /// Keys of each type.
     pub keys: u64,
     /// Members of a collection, and fields.
     pub members: u64,
-    /// Bytes of a value, by and large.
+    /// Typical value size in bytes.
     pub typical: u64,
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
-/// The rows of the commands that write.
+/// Returns the specs of all client write commands.
 pub fn writes() -> impl Iterator<Item = &'static Spec> + Clone {
     TABLE.iter().filter(|spec| spec.is_write() && !spec.is_internal())
 }
 
-/// A request for any command that writes; seldom one that changes every key.
+/// Returns a random write, rarely one that may change every key.
 pub fn any_write(rng: &mut Rng, style: Style) -> Vec<Vec<u8>> {
     loop {
         let spec = writes().nth(rng.below(writes().count() as u64) as usize).expect("a row");
@@ -59,15 +59,15 @@ pub fn any_write(rng: &mut Rng, style: Style) -> Vec<Vec<u8>> {
     }
 }
 
-/// A request for the command of `spec`, with some of its options; most make sense.
+/// Returns a random, usually valid request for `spec`, with some of its options.
 pub fn any_request(rng: &mut Rng, spec: &Spec, style: Style) -> Vec<Vec<u8>> {
     any_described(rng, spec, style).words
 }
 
-/// A request, and what its words stand for.
+/// A request annotated with its argument specs.
 pub struct Described {
     pub words: Vec<Vec<u8>>,
-    /// The row's values and bare words that it has, each with its place among the words.
+    /// The index and spec of each value and keyword.
     pub args: Vec<(usize, &'static Arg)>,
 }
 
@@ -81,7 +81,7 @@ pub fn any_described(rng: &mut Rng, spec: &Spec, style: Style) -> Described {
     Described { words: request.words, args: request.args }
 }
 
-/// What DUMP might answer for a key of any type.
+/// Returns a random DUMP payload.
 fn any_payload(rng: &mut Rng, style: Style) -> Vec<u8> {
     let kinds = [write::STRING, write::LIST, write::SET, write::HASH, write::ZSET, write::STREAM];
     let kind = kinds[rng.below(kinds.len() as u64) as usize];
@@ -130,7 +130,8 @@ const PATHS: [&str; 12] = [
     "$.list[*]",
 ];
 
-/// A document with values of all kinds, or a string. Some are so long that they lie in parts.
+/// Returns a string or a document with values of all kinds. Some are large enough to be stored in
+/// parts.
 fn any_json(rng: &mut Rng, typical: u64) -> String {
     let text = format!("\"{}\"", "v".repeat(rng.below(2 * typical) as usize));
     if rng.one_in(4) {
@@ -174,9 +175,9 @@ struct Request<'r> {
     group: Group,
     words: Vec<Vec<u8>>,
     args: Vec<(usize, &'static Arg)>,
-    /// The argument that says how many keys or fields follow, and how many those are.
+    /// The index and value of the argument that counts the following keys or fields.
     counted: Option<(usize, u64)>,
-    /// How many keys stand behind STREAMS: as many ids follow.
+    /// Number of keys after STREAMS, and thus of IDs.
     streams: Option<u64>,
 }
 
@@ -244,7 +245,7 @@ impl Request<'_> {
                 format!("{}:{}", TYPES[ty], rng.below(keys))
             }
             (_, "path") if self.group == Group::Json => rng.pick(&PATHS).to_owned(),
-            // Each of very many matches would get it.
+            // Keep it small, since every match gets a copy.
             (_, "value") if self.group == Group::Json && is_for_many => "\"v\"".to_owned(),
             (_, "value") if self.group == Group::Json => any_json(rng, typical),
             (_, "index" | "start" | "stop") if self.group == Group::Json => {
@@ -265,7 +266,7 @@ impl Request<'_> {
             (_, "id") if self.streams.is_some() && !rng.one_in(4) => ">".to_owned(),
             (_, "id" | "last-id" | "max_deleted_entry_id") => match rng.below(10) {
                 0 => "0".to_owned(),
-                // Behind those that streams begin with, once XSETID has brought them there.
+                // Above the streams' initial IDs, reachable after XSETID.
                 1..=4 => format!("{now_ms}-{}", 5000 + rng.below(members)),
                 _ => format!("{now_ms}-{}", rng.below(members)),
             },

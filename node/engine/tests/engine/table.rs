@@ -1,4 +1,4 @@
-//! What the columns of the command table say of a command is what the engine does: for each row.
+//! Checks that the engine behaves as the command table declares, for every command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ fn by_key(replica: &Replica) -> BTreeMap<(u64, Vec<u8>), Kept> {
     kept.map(|kept| ((kept.db, kept.key.clone()), kept)).collect()
 }
 
-/// Has entries delivered, which hardly happens by chance: then they can be acknowledged. Documents get values
-/// of all kinds again.
+/// Creates pending stream entries, which rarely arise by chance, so that they can be acknowledged.
+/// Also resets the documents.
 fn deliver(replica: &mut Replica, keys: u64) {
     for key in 0..keys {
         let commands = [
@@ -55,7 +55,7 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
                 deliver(&mut replica, style.keys);
                 before = by_key(&replica);
             }
-            // Each row in its turn, however many there are.
+            // Cycle through the commands, so that all are covered.
             let row = if step % 4 == 0 { rows.next() } else { None };
             let words = match row {
                 Some(spec) => any_request(&mut rng, spec, style),
@@ -95,7 +95,8 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
             }
         }
     }
-    // The first changes only a snapshot, where nobody watches here. The others hardly find a relative by chance.
+    // The first changes only a snapshot, which is not watched here. The others rarely name an
+    // existing branch by chance.
     for spec in writes().filter(|spec| {
         !matches!(spec.id, CommandId::DbDrop | CommandId::DbAdopt | CommandId::DbMerge)
     }) {
@@ -104,7 +105,7 @@ fn who_watches_a_key_is_told_of_each_write_that_changes_it() {
     }
 }
 
-/// Whether the reading command of `spec` is put off, in any of many forms, where keys hold much.
+/// Whether any of many random forms of a read is deferred on large keys.
 fn is_put_off(replica: &Replica, rng: &mut Rng, spec: &'static Spec) -> bool {
     let style = Style { keys: 1, members: 3000, typical: 10, now_ms: START_MS };
     (0..300).any(|seed| {
@@ -127,7 +128,7 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
             replica.run(&words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>());
         assert!(!reply.starts_with(b"-"), "{}", reply.escape_ascii());
     };
-    // In which BITPOS finds no one.
+    // All zeros, so that BITPOS finds no set bit.
     run(&["SET", "string:0", &"\0".repeat(1 << 20)]);
     run(&["XGROUP", "CREATE", "stream:0", "group:0", "0", "MKSTREAM"]);
     for n in 0..3000 {
@@ -139,7 +140,7 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
         }
         run(&["FT.SUGADD", "suggestions:0", &member, "1"]);
         run(&["SADD", "set:0", &member]);
-        // A search for places judges several scores in the time of one member.
+        // A geo search checks several scores for the cost of one member.
         run(&["ZADD", "zset:0", &number, &member, &number, &format!("other:{n}")]);
         run(&["XADD", "stream:0", "*", "field", &member]);
         run(&["XGROUP", "CREATE", "stream:0", &member, "0"]);
@@ -154,9 +155,9 @@ fn reads_are_put_off_whose_effort_grows_with_their_keys() {
     }
     for spec in TABLE.iter().filter(|spec| spec.answered_by == AnsweredBy::Read) {
         let grows = match spec.effort {
-            // Nobody asks those under the lock.
+            // These never run under the lock.
             Effort::Long => continue,
-            // No client can name it, so it has no arguments to make requests of.
+            // Internal commands have no argument specs to generate from.
             _ if spec.is_internal() => continue,
             Effort::Short => false,
             _ => true,

@@ -1,5 +1,5 @@
-//! Random histories of sorted sets against std's, small and large ones, with the passing of time,
-//! commits, crashes and recoveries among the operations.
+//! Random histories of small and large sorted sets against a model, interleaved with clock
+//! advances, checkpoints and crashes.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ impl Entry {
     }
 }
 
-/// What Redis would hold.
+/// A model of Redis's state.
 #[derive(Default)]
 struct Model {
     keys: BTreeMap<Vec<u8>, Entry>,
@@ -79,7 +79,7 @@ impl Model {
         }
     }
 
-    /// Puts `members` one by one into `entry`, which is empty, and that in place of `key`.
+    /// Inserts `members` into the empty `entry` and stores it at `key`.
     fn store(&mut self, key: &[u8], members: Vec<(Vec<u8>, f64)>, mut entry: Entry) -> Vec<u8> {
         members.iter().for_each(|(name, score)| entry.put(name, *score));
         self.keys.remove(key);
@@ -89,7 +89,7 @@ impl Model {
         int(members.len())
     }
 
-    /// Makes the effect of a command; the reply that is wanted.
+    /// Applies a command and returns the expected reply.
     fn run(&mut self, argv: &[Vec<u8>]) -> Vec<u8> {
         self.expire();
         let key = &argv[1];
@@ -139,7 +139,8 @@ impl Model {
             }
             b"ZRANGESTORE" => {
                 let members = between(self.ordered(&argv[2]), &argv[3], &argv[4]);
-                // Redis does not count the members between two scores before, so their set begins small.
+                // Redis does not count a score range in advance, so the result starts as a
+                // listpack.
                 self.store(key, members, Entry::new(0))
             }
             b"ZCOUNT" => int(between(self.ordered(key), &argv[2], &argv[3]).len()),
@@ -268,7 +269,7 @@ fn key(rng: &mut Rng) -> Vec<u8> {
     format!("z{}", rng.below(5)).into_bytes()
 }
 
-/// Few names, so that they meet again; some are too long for a listpack, or for a block.
+/// Returns one of few names, so that they recur. Some are too long for a listpack or a block.
 fn member(rng: &mut Rng) -> Vec<u8> {
     let n = rng.below(400);
     let len = match n {
@@ -400,7 +401,7 @@ fn show(argv: &[Vec<u8>]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Every key with all its members in their order, and no others.
+/// Asserts that the replica and the model have the same keys and ordered members.
 fn compare(replica: &mut Replica, model: &mut Model) {
     model.expire();
     let mut left = model.keys.clone();

@@ -1,5 +1,4 @@
-//! The definitions of a database's indexes on their way to another shard. They go before the keys, which are indexed
-//! as they arrive.
+//! Migrates index definitions. They are sent before the keys, which are indexed on arrival.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
@@ -12,14 +11,14 @@ use crate::index::catalogue;
 /// The indexes and aliases of a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Definitions {
-    /// Name, definition as it is kept, and identity: an index that was dropped and made again is another.
+    /// Name, encoded definition, and identity, which distinguishes a recreated index.
     indexes: Vec<(Vec<u8>, Vec<u8>, u64)>,
     /// Each alias with its index.
     aliases: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Definitions {
-    /// Those of a database. Damage is told by the commands that meet it.
+    /// Reads a database's definitions. Corruption is left for commands to report.
     pub fn of(view: &View<'_>, db: Db) -> Definitions {
         let read = |name: Vec<u8>| {
             let kept = catalogue::definition(view, db, &name).ok()?;
@@ -33,11 +32,11 @@ impl Definitions {
         }
     }
 
-    /// Sends the operations that give them to the database `to` of another shard, in the place of the indexes that it
-    /// has: `leftovers`.
+    /// Sends operations that drop the indexes `leftovers` in the target's database `to` and create
+    /// these.
     ///
     /// # Errors
-    /// What `bodies` returns.
+    /// An error from `bodies`.
     pub fn encode(
         &self,
         to: Db,
@@ -62,7 +61,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// The same for a database that lies whole in one shard, which loses all that it had there.
+    /// Flushes the target's copy of a single-shard database, then sends the definitions.
     pub(super) fn encode_anew(&self, to: Db, bodies: &mut dyn Bodies) -> Result<(), String> {
         bodies.push(&mut |out| {
             encode_op(out, CommandId::FlushDb, to.0, Argv::from(&[&b"FLUSHDB"[..]]));

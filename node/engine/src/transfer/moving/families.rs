@@ -1,8 +1,8 @@
-//! Families of databases on their way to another shard.
+//! Migrates database families.
 //!
-//! Each member is sent as its differences from a relative that has arrived, after a fork of that relative. So the
-//! family shares as much there as here, or nearly: a block that two members share, and the one between them does not,
-//! arrives twice.
+//! Each member is sent as a fork of an already migrated member plus a diff. This preserves nearly
+//! all block sharing; only a block shared by two members but not by the one between them is sent
+//! twice.
 
 use std::collections::BTreeSet;
 
@@ -21,23 +21,23 @@ use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::names::Directory;
 use crate::keyspace::units::databases_in;
 
-/// Takes operations, and sends them on in order.
+/// A sink that forwards operations in order.
 pub trait Bodies {
-    /// Takes what `encode` appends: one key, or another step.
+    /// Queues the output of `encode`: one key or another step.
     ///
     /// # Errors
-    /// A text that says why the move cannot go on.
+    /// A message explaining why the migration must stop.
     fn push(
         &mut self,
         encode: &mut dyn FnMut(&mut Vec<u8>) -> Result<(), String>,
     ) -> Result<(), String>;
 }
 
-/// Sends what has changed in the families of these units since `before`, or all of them. The keys of the databases 0 to
-/// 15 themselves must have been sent before.
+/// Sends the changes in these units' families since `before`, or everything. The keys of databases
+/// 0 to 15 themselves must already have been sent.
 ///
 /// # Errors
-/// A text that says what cannot be read; what `bodies` returns.
+/// A message naming unreadable data, or an error from `bodies`.
 pub fn encode_families(
     view: &View<'_>,
     before: Option<&View<'_>>,
@@ -54,9 +54,9 @@ struct Sender<'a, 'b> {
     view: View<'a>,
     before: Option<View<'a>>,
     bodies: &'b mut dyn Bodies,
-    /// Steps that `bodies` has taken.
+    /// Number of steps sent.
     pushed: u64,
-    /// Why `bodies` has stopped the walk.
+    /// The error from `bodies` that stopped the scan.
     failed: Option<String>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> Sender<'a, '_> {
             match self.is_the_same(db)? {
                 true => drop(arrived.insert(db)),
                 false if db.is_in_table() => self.change(db, &DatabaseChange::Forget)?,
-                // Its keys are not the family's to delete.
+                // Only reset its metadata; its keys migrate separately.
                 false => self.change(db, &DatabaseChange::Put(Default::default()))?,
             }
         }
@@ -81,7 +81,7 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
-    /// Sends which numbers the families have given, those that are gone too.
+    /// Sends the member number counters, including those of deleted families.
     fn numbers(&mut self, run: Run) -> Result<(), StoreError> {
         let known = self.before.map_or(Ok(Vec::new()), |it| MemberNumbers::within(&it, run))?;
         for (at, rows) in MemberNumbers::within(&self.view, run)?.iter().enumerate() {
@@ -107,7 +107,7 @@ impl<'a> Sender<'a, '_> {
         Ok(())
     }
 
-    /// Whether a database that was sent before is still that one.
+    /// Whether a previously sent database has not been replaced.
     fn is_the_same(&self, db: Db) -> Result<bool, StoreError> {
         let identity = |view: &View<'_>| {
             Ok::<_, StoreError>(view.facts(db)?.map(|it| (it.role, it.name, it.made_ms)))
@@ -115,8 +115,8 @@ impl<'a> Sender<'a, '_> {
         Ok(self.before.as_ref().map(identity).transpose()?.flatten() == identity(&self.view)?)
     }
 
-    /// The first database comes first. Its relatives follow from the newest to the oldest, since each is most like the
-    /// one before it then.
+    /// Sends the family's first database, then the others from newest to oldest, which keeps the
+    /// diffs small.
     fn family(&mut self, members: &[Db], arrived: &BTreeSet<Db>) -> Result<(), StoreError> {
         let (first, relatives) = members.split_at(1);
         let (mut sent, pushed_before) = (Vec::<Db>::new(), self.pushed);
@@ -136,10 +136,11 @@ impl<'a> Sender<'a, '_> {
             if db.is_in_table() {
                 self.keys(db, old, &DatabaseChange::Put(facts))?;
             }
-            // Database 0 does not lie whole on the other shard.
+            // The target has only part of database 0.
             sent.extend((db != Db(0)).then_some(db));
         }
-        // An empty database goes with its last key or relative, and its facts with it. So they come last.
+        // An empty database and its metadata vanish with its last key or family member, so send
+        // metadata last.
         for &db in members {
             let facts = self.view.facts(db)?;
             let is_known = arrived.contains(&db)
@@ -157,7 +158,8 @@ impl<'a> Sender<'a, '_> {
         }
     }
 
-    /// Makes `db` what it is here. The other shard has `old`: that database as it was, or a relative as it is.
+    /// Syncs the keys of `db`. The target already has `old`: its earlier state, or another family
+    /// member.
     fn keys(
         &mut self,
         db: Db,

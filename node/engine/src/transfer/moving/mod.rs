@@ -1,4 +1,4 @@
-//! Keys and families of databases as the operations that make them again in another shard.
+//! Migration: encodes keys and database families as operations that recreate them on another shard.
 
 mod definitions;
 mod families;
@@ -20,11 +20,11 @@ use crate::values::dumped::Dumped;
 use crate::values::rdb::{Crc64, payload};
 use crate::values::typed::Piece;
 
-/// Sends what has changed in some units since `before`, or all of them. Databases that move whole take their indexes
-/// along; those of database 0 are the caller's.
+/// Sends the changes in these units since `before`, or everything. Databases that migrate whole
+/// include their indexes; the caller handles those of database 0.
 ///
 /// # Errors
-/// A text that says what cannot be read; what `bodies` returns.
+/// A message naming unreadable data, or an error from `bodies`.
 pub fn encode_changes(
     view: &View<'_>,
     before: Option<&View<'_>>,
@@ -45,8 +45,8 @@ pub fn encode_changes(
     encode_families(view, before, run, bodies)
 }
 
-/// Sends the clients' receipts that have changed since `before`. All of them go with any keys: a receipt also bars its
-/// sender's earlier requests, whose keys nobody knows any more.
+/// Sends the client dedup records changed since `before`. Every migration includes all of them,
+/// because a record also blocks its sender's earlier requests, whose keys are no longer known.
 ///
 /// # Errors
 /// As [`encode_changes`].
@@ -72,7 +72,7 @@ pub fn encode_receipts(
     read.map_err(|error| error.to_string())
 }
 
-/// Sends the changed keys that a unit has of one of the databases 0 to 15.
+/// Sends a unit's changed keys in one of databases 0 to 15.
 fn encode_unit(
     view: &View<'_>,
     before: Option<&View<'_>>,
@@ -98,10 +98,10 @@ fn encode_unit(
     failed.map_or_else(|| read.map_err(|error| error.to_string()), Err)
 }
 
-/// Appends the operation that makes the key of `record`, with its deadline, whatever is there under its name.
+/// Appends an operation that recreates a key with its expiry time, overwriting any existing value.
 ///
 /// # Errors
-/// A text that says why the value cannot be read.
+/// A message explaining why the value is unreadable.
 pub fn encode_key(
     out: &mut Vec<u8>,
     view: &View<'_>,
@@ -134,7 +134,7 @@ pub fn encode_key(
     Ok(())
 }
 
-/// What DUMP answers.
+/// Returns the value's DUMP payload.
 fn serialised(view: &View<'_>, record: &Record<'_>) -> Result<Vec<u8>, Failure> {
     let value = Dumped::of(view, record)?.ready()?;
     let mut bytes = vec![value.kind()];

@@ -1,4 +1,4 @@
-//! A replica that has what a request names, and the judge of what the request does there.
+//! A replica prepared with a request's keys, and the checker of the request's effects.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ use crate::harness::Replica;
 
 pub const NOW_MS: u64 = 1_700_000_000_000;
 const LIMIT_BYTES: u64 = 24 << 20;
-/// The pool is checked, and emptied, when it holds so much.
+/// The pool is checked and emptied when it exceeds this size.
 const CHECKED_BYTES: u64 = 4 << 20;
-/// What a request may allocate beside so many times its own bytes and those of its reply.
+/// Allocation limit per request: a fixed amount plus a multiple of the request and reply size.
 const ALLOCATED_BYTES: u64 = 8 << 20;
 const ALLOCATED_TIMES: u64 = 200;
 
-/// What a command and a script answer when they have panicked.
+/// The errors that commands and scripts return after a panic.
 const BUGS: [&str; 2] = [PANICKED, "The script met an error of the server"];
 
 pub type Words = Vec<Vec<u8>>;
@@ -35,14 +35,14 @@ thread_local! {
     static EMPTIED: RefCell<Vec<Replica>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What the keys of a request hold before it.
+/// The initial state of a request's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// A few elements in one piece.
     Small,
     /// Trees, chunks and parts.
     Large,
-    /// Numbers, deadlines, producers; hashes and documents are indexed.
+    /// Numbers, TTLs and producers; hashes and documents are indexed.
     Special,
     Missing,
 }
@@ -50,13 +50,13 @@ pub enum Form {
 impl Form {
     pub const ALL: [Form; 4] = [Form::Small, Form::Large, Form::Special, Form::Missing];
 
-    /// Whether keys of a type in this form are given every value in the usual run, and not only some.
+    /// Whether the default run tests every value for this type and form.
     pub fn is_main(self, ty: &str) -> bool {
         matches!((self, ty), (Form::Small | Form::Large, _) | (Form::Special, "hash" | "json"))
     }
 }
 
-/// What went wrong: the first request of each command for each fault.
+/// Failures, keeping the first request per command and failure kind.
 #[derive(Default)]
 pub struct Faults {
     pub seed: u64,
@@ -89,18 +89,18 @@ impl Faults {
 pub struct Scene {
     spec: &'static Spec,
     pub form: Form,
-    /// Made for the next request, if there is none.
+    /// Created lazily for the next request.
     held: Option<Held>,
     /// Requests so far.
     asked: u64,
-    /// The last one that changed something.
+    /// The last request that changed something.
     last: Words,
 }
 
 struct Held {
     replica: Replica,
     scripts: Option<Scripts>,
-    /// The keys that hold what the form says.
+    /// The keys currently in their initial state.
     filled: Words,
 }
 
@@ -109,7 +109,7 @@ impl Scene {
         Scene { spec, form, held: None, asked: 0, last: vec![spec.name.into()] }
     }
 
-    /// Has a request answered, and judges that; says whether the answer was no error.
+    /// Runs and checks a request. Returns whether it succeeded.
     pub fn ask(&mut self, words: &Words, faults: &mut Faults) -> bool {
         self.asked += 1;
         let judged = self.guarded(words, faults, |scene| scene.judge(words));
@@ -120,7 +120,7 @@ impl Scene {
         has_sense
     }
 
-    /// What a request is answered.
+    /// Returns a request's reply.
     pub fn reply(mut self, words: &Words) -> Vec<u8> {
         let form = self.form;
         let held = self.held();
@@ -128,7 +128,7 @@ impl Scene {
         held.answer(words)
     }
 
-    /// Checks every block of the pool, and is done with it.
+    /// Verifies every block of the pool, then releases the replica.
     pub fn check(&mut self, faults: &mut Faults) {
         self.guarded(&self.last.clone(), faults, |scene| {
             let Some(mut held) = scene.held.take() else { return };
@@ -140,7 +140,7 @@ impl Scene {
         });
     }
 
-    /// Takes note of a panic, and goes on with another replica: so one run tells of all faults.
+    /// Records a panic and continues with a new replica, so that one run reports all failures.
     fn guarded<T>(
         &mut self,
         words: &Words,
@@ -160,14 +160,16 @@ impl Scene {
         self.held.get_or_insert_with(|| Held::new(self.spec, self.form))
     }
 
-    /// Whether the answer was no error, and whether the replica is of no use for the next request.
+    /// Runs and checks a request. Returns whether it succeeded and whether the replica must be
+    /// reset.
     fn judge(&mut self, words: &Words) -> (bool, bool) {
         let (spec, form, asked) = (self.spec, self.form, self.asked);
         let held = self.held();
         held.replica.proto = if asked % 2 == 0 { Proto::Resp2 } else { Proto::Resp3 };
         held.fill_keys(words, form);
         let before = held.replica.engine.store().content_bytes();
-        // A panic passes the counter by, which would then count the next request as a part of this one.
+        // A panic would bypass the counter, which would then attribute the next request to this
+        // one.
         let mut answered = Ok(Vec::new());
         let allocated = allocation_counter::measure(|| {
             answered = catch_unwind(AssertUnwindSafe(|| held.answer(words)));
@@ -355,7 +357,7 @@ impl Held {
         }
     }
 
-    /// Reads what a request has left in its keys, and keeps that under other names for the check of the pool.
+    /// Round-trips a request's keys through DUMP and RESTORE, then renames them for the pool check.
     fn put_keys_aside(&mut self, words: &Words, asked: u64) {
         for (n, key) in keys_of(words).into_iter().enumerate() {
             self.filled.retain(|other| *other != key);
@@ -380,7 +382,7 @@ impl Held {
         }
     }
 
-    /// Takes the keys into new indexes; says whether the next request needs a new start.
+    /// Backfills new indexes. Returns whether the next request needs a fresh replica.
     fn settle(&mut self, spec: &Spec) -> bool {
         while let Some(slice) = self.replica.engine.next_to_index() {
             let reply = self.replica.propose(|out| slice.encode(out), 0);
@@ -416,14 +418,14 @@ impl Held {
         self.replica.propose(|out| out.extend_from_slice(&op), 0)
     }
 
-    /// Asks what a leader asks before it proposes an operation.
+    /// Runs the leader's capacity check for an operation.
     fn has_room_for(&self, op: &[u8]) -> bool {
         let (engine, op) = (&self.replica.engine, OpRef::decode(op).expect("encoded"));
         engine.effort(&op);
         let mut estimate = cairn_engine::Estimate::default();
         estimate.add(engine, &op);
         let demand = estimate.demand(engine.store());
-        // One without any estimate would have a trial.
+        // An unbounded estimate would lead to speculative execution.
         estimate.added_bytes() == u64::MAX
             || engine.store().room_left().takes(&demand, spare_behind(op.command))
     }

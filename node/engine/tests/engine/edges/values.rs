@@ -1,4 +1,4 @@
-//! The lengths and numbers at which something changes within the store or the engine.
+//! Boundary lengths and numbers of the store and the engine.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use cairn_store::layout::pool::{CHUNK_BYTES, blob, list, named};
 
 use crate::harness::Rng;
 
-/// Lengths that are the last of their kind.
+/// The maximum length of each representation.
 const LIMITS: [usize; 14] = [
     0,
     // The longest `embstr`, and the longest element of a listpack.
@@ -92,7 +92,7 @@ pub const NUMBERS: [&str; 50] = [
 pub const REPEATS: [usize; 14] =
     [0, 31, 33, 99, 101, 126, 127, 128, 201, 256, 900, 1001, 4096, 4097];
 
-/// Whether the long run is asked for.
+/// Whether the thorough run is enabled.
 pub fn is_thorough() -> bool {
     static IS_THOROUGH: LazyLock<bool> =
         LazyLock::new(|| std::env::var_os("CAIRN_EDGES").is_some());
@@ -109,20 +109,20 @@ pub fn lengths() -> Vec<usize> {
     near.chain([256 << 10, 1 << 20, blob::KEY_MAX, blob::KEY_MAX + 1]).collect()
 }
 
-/// What stands at a place of a request.
+/// The kind of value at a position in a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Sort {
     /// A key's name.
     Name,
     Text,
     Number,
-    /// An end of a range of scores, places or members.
+    /// A bound of a score, rank or member range.
     Bound,
     /// The id of a stream's entry.
     Id,
     /// A value of a document.
     Json,
-    /// A part that may stand any number of times.
+    /// A part that may repeat any number of times.
     Repeated,
 }
 
@@ -133,7 +133,7 @@ pub fn is_id(name: &str) -> bool {
 }
 
 impl Sort {
-    /// The sort of which this is the usual value.
+    /// Infers the kind from a sample value.
     pub fn of(usual: &[u8]) -> Sort {
         let is_number = str::from_utf8(usual).is_ok_and(|text| text.parse::<f64>().is_ok());
         if is_number { Sort::Number } else { Sort::Text }
@@ -149,7 +149,8 @@ impl Sort {
         }
     }
 
-    /// A value of `len` bytes that begins as the usual one, so that indexes and parsers take it for that.
+    /// Returns a value of `len` bytes that starts like `usual`, so that indexes and parsers accept
+    /// it.
     fn of_length(self, usual: &[u8], len: usize) -> Vec<u8> {
         let (start, filler): (&[u8], _) = match self {
             Sort::Json => return [&b"\""[..], &vec![b'v'; len], b"\""].concat(),
@@ -161,7 +162,7 @@ impl Sort {
         [start, &vec![filler; len - start.len()]].concat()
     }
 
-    /// All values for such a place.
+    /// Returns all boundary values of this kind.
     pub fn values(self, usual: &[u8]) -> Vec<Vec<u8>> {
         let is_number = matches!(self, Sort::Number | Sort::Id) && !is_thorough();
         let lengths = if is_number { DIGITS.to_vec() } else { lengths() };
@@ -171,13 +172,13 @@ impl Sort {
             values.extend(NUMBERS.map(|number| shape.replace('#', number).into_bytes()));
         }
         if self == Sort::Text {
-            // Texts that are numbers are kept as such.
+            // Numeric strings are stored as integers.
             values.extend([i64::MIN, i64::MAX].map(|number| number.to_string().into_bytes()));
         }
         values
     }
 
-    /// One of them.
+    /// Returns a random boundary value.
     pub fn any(self, usual: &[u8], rng: &mut Rng) -> Vec<u8> {
         match self.shapes() {
             [] => self.of_length(

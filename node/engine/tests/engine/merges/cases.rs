@@ -8,7 +8,8 @@ use super::shard::{Move, Shard};
 const ORIGIN: Db = Db(42);
 const BRANCH: Db = ORIGIN.relative(16);
 
-/// Runs lines in the origin, or after `> ` in its first branch. `=>` stands before the reply, and `...` cuts that short.
+/// Runs each line in the origin, or in its first branch if prefixed with `> `. The expected reply
+/// follows `=>`, with `...` as a wildcard.
 #[track_caller]
 fn play(shard: &mut Shard, script: &str) {
     for line in script.replace("%B", &BRANCH.0.to_string()).lines().map(str::trim) {
@@ -84,7 +85,7 @@ fn indexes_and_aliases_merge_by_name() {
     assert_eq!(check_indexes(shard.0.engine.store()).unwrap().wrong, [""; 0]);
 }
 
-/// A branch arrives as a fork of its base, which may be the first database with an index there.
+/// A branch migrates as a fork of its base, which may be the target's first database with an index.
 #[test]
 fn the_index_of_a_base_follows_the_keys_that_arrive() {
     let mut here = played("FT.CREATE i SCHEMA t TAG\nHSET k t x\nCAIRN.DB BRANCH\nFT.DROPINDEX i");

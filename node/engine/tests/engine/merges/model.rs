@@ -1,13 +1,13 @@
-//! The rules of the manual, on plain maps.
+//! A model of the documented merge rules, on plain maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 
-/// The deadline of a key or a field that has none.
+/// The expiry time of a key or field without a TTL.
 pub const NEVER: u64 = u64::MAX;
 
-/// Keys with their deadlines.
+/// Keys with their values and expiry times.
 pub type State = BTreeMap<String, (Held, u64)>;
 type Parts = BTreeMap<String, (String, u64)>;
 

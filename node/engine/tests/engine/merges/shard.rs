@@ -1,4 +1,4 @@
-//! A replica that is spoken to in lines, and the move of a family to another.
+//! A replica driven by command lines, and migration of a family between replicas.
 
 use cairn_engine::{
     At, Bodies, UnitsChange, encode_changes, encode_exec, encode_put, encode_units,
@@ -75,7 +75,7 @@ impl Shard {
         (held, deadline_ms(ask("PEXPIRETIME", "")))
     }
 
-    /// The state after a merge and its repetition, which are then taken back.
+    /// Runs a merge twice speculatively and returns the state before rolling back.
     pub fn twice_on_trial(&mut self, db: Db, line: &str, may_pause: bool) -> State {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let op = OpRef::new(CommandId::DbMerge, db.0, Argv::from(&words[..]));
@@ -90,7 +90,7 @@ impl Shard {
     }
 }
 
-/// A family that has been copied once, and goes on changing where it was.
+/// A migration in progress: the family has been copied once and may still change at the source.
 pub struct Move {
     to: Shard,
     run: Run,
@@ -104,7 +104,7 @@ impl Move {
             Move { to: Shard::new(), run: Run { first: unit, last: unit }, sent: None };
         moving.to.0.engine.begin_with_nothing();
         moving.change(UnitsChange::Await(ATTEMPT));
-        // A restart of this replica knows only from its pool that it began with nothing.
+        // After a restart, only the pool records that this replica started without units.
         moving.to.0.commit();
         moving.copy(from);
         moving
