@@ -1,4 +1,4 @@
-//! The operations on keys of artifacts. The engine knows their descriptions alone: their bytes are the node's affair.
+//! Operations on artifact keys. The engine stores only descriptors; the node manages the files.
 
 use cairn_protocol::artifact::Artifact;
 use cairn_protocol::command::CommandId;
@@ -14,16 +14,17 @@ use crate::keyspace::{ReadContext, Touch, WriteContext};
 
 const META: Meta = Meta { ty: Type::Artifact, encoding: Encoding::Raw, deadline_ms: None };
 
-/// A step on an artifact's way to its key.
+/// A step in binding an artifact to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArtifactStep {
-    /// A stage names the artifact, so that no node removes its file. The reply is OK.
+    /// Creates a staging record that references the artifact, so that no node removes its file.
+    /// Replies OK.
     Stage,
-    /// The key takes the stage's place. The reply is OK.
+    /// Replaces the staging record with the key. Replies OK.
     Set,
-    /// The same if there is no such key. Else the stage goes, and the reply is null.
+    /// Like `Set` if the key does not exist. Otherwise drops the staging record and replies null.
     SetNew,
-    /// The key comes from another shard, with this deadline.
+    /// Imports the key from another shard, with this expiry time.
     Arrive(Option<u64>),
 }
 
@@ -95,7 +96,7 @@ pub(super) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// Makes sure that a tenant has room for the file, in the place of the one that the key names.
+/// Checks that the file fits the tenant's quota, allowing for the file that it replaces.
 fn admit_file(cx: &WriteContext<'_>, key: &Key<'_>, artifact: &Artifact) -> Outcome {
     if !cx.db.is_of_tenant() {
         return Ok(());

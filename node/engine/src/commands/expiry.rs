@@ -1,4 +1,4 @@
-//! Commands that set, clear and report deadlines.
+//! Commands that set, clear and report TTLs.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -28,7 +28,7 @@ pub(super) fn pexpiretime(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     report(cx, argv, w, |deadline, _| deadline)
 }
 
-/// Replies what `f` makes of deadline and now, -1 without a deadline, -2 without a key.
+/// Replies with `f(expiry time, now)`, -1 if the key has no TTL, or -2 if it does not exist.
 fn report(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
@@ -77,14 +77,14 @@ fn set_deadline(
     let current = cx.find(&key, |record| Ok(record.deadline_ms()))?;
     let set = current.is_some_and(|current| only_if.hold(current, deadline));
     if set {
-        // What lies before the epoch has passed as well as the epoch itself.
+        // Clamp negative times to the Unix epoch: both are in the past.
         cx.set_deadline(&key, Some(u64::try_from(deadline).unwrap_or(0)))?;
     }
     w.int(set.into());
     Ok(())
 }
 
-/// When EXPIRE may change a deadline.
+/// The NX, XX, GT and LT conditions of EXPIRE.
 #[derive(Debug, Default)]
 struct Conditions {
     nx: bool,
@@ -118,7 +118,7 @@ impl Conditions {
         Ok(given)
     }
 
-    /// A key without a deadline counts as one that never ends.
+    /// A key without a TTL counts as having an infinite one.
     fn hold(&self, current: Option<u64>, wanted: i64) -> bool {
         let current = current.map(i128::from);
         let wanted = i128::from(wanted);
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn conditions_compare_with_the_deadline_there_is() {
-        // Without a deadline, then with one of 100 seconds: what setting 50 and 200 replies.
+        // Replies to setting a TTL of 50 and 200 s: first without a TTL, then with one of 100 s.
         let rows: &[(&str, [&str; 4])] = &[
             ("", [":1", ":1", ":1", ":1"]),
             ("NX", [":1", ":1", ":0", ":0"]),

@@ -8,10 +8,10 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 use crate::values::hyperloglog::{self, DENSE_BYTES, Patch, REGISTERS, Run, Sketch};
 
-/// Elements as which a sketch counts whose registers are all read: some 10 us.
+/// Cost, in elements, of reading all registers of a sketch: about 10 us.
 const ELEMENTS_EACH: u64 = 100;
 
-/// What a key held before it is written again.
+/// A key's metadata before it is rewritten.
 #[derive(Clone, Copy, Default)]
 struct Stored {
     /// Bytes of content, as the store counts them.
@@ -36,8 +36,8 @@ pub(super) fn pfadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// PFCOUNT key [key ...]
 ///
-/// Redis keeps the count beside the registers of a key that is asked alone. Here a read is no entry of the
-/// log, so nothing is kept: the reply is the same, and the registers are read in some 10 us.
+/// Redis caches the cardinality when called with a single key. Here reads bypass the log, so
+/// nothing is cached: the reply is the same, and reading the registers takes about 10 us.
 pub(super) fn pfcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.may_take((argv.len() as u64 - 1) * ELEMENTS_EACH)?;
     if argv.len() == 2 {
@@ -118,7 +118,7 @@ pub(super) fn pfdebug(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     Ok(())
 }
 
-/// A run as PFDEBUG DECODE writes it; many zeros are called otherwise than few.
+/// Formats a run for PFDEBUG DECODE, which distinguishes short and long runs of zeros.
 fn decoded(run: Run) -> String {
     match run {
         Run { value: 0, len: len @ ..=64 } => format!("z:{len}"),
@@ -141,8 +141,9 @@ enum Rewrite {
     Whole(Vec<u8>),
 }
 
-/// Writes a key's sketch again if `edit` says that it has changed it; there is a new one if there was none.
-/// Returns what `edit` says. An edit that `only_adds` one element spares the copy of a dense sketch's 12 KiB.
+/// Applies `edit` to a key's sketch, creating it if needed. `edit` returns whether the sketch
+/// changed and must be written back; that result is returned. If the edit just adds one element,
+/// pass it as `only_adds` to avoid copying a dense sketch's 12 KiB.
 fn change(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -169,7 +170,8 @@ fn change(
     let growth = |len: usize| Store::cost(key.bytes.len(), len as u64).saturating_sub(old.bytes);
     match rewrite {
         Some(Rewrite::Part(Patch::At(offset, bytes))) => {
-            // A full memory must refuse it on every replica, also on one of a build that writes the sketch anew.
+            // All replicas must make the same OOM decision, including builds that rewrite the whole
+            // sketch.
             cx.reserve(growth(DENSE_BYTES))?;
             cx.edit_string(key, |string| string.write_at(offset, &bytes))?;
         }

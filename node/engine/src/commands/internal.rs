@@ -1,10 +1,10 @@
-//! Operations that only a node proposes: staging large arguments, reclaiming expired keys, the
-//! memory limit and what it costs.
+//! Internal operations, which only nodes propose: staging large arguments, reclaiming expired keys,
+//! and setting and enforcing the memory limit.
 //!
-//! An argument too large for one log record is sent ahead in pieces, each an operation of its own
-//! that appends to a key of the hidden database 16; the command's own operation then names the
-//! stage instead of the bytes. The functions here encode these operations, the handlers beside them
-//! read what they wrote. Numbers are eight bytes, little-endian.
+//! An argument too large for one log record is sent ahead in chunks. Each chunk is an operation
+//! that appends to a key in the hidden database 16. The command's own operation then carries the
+//! stage ID instead of the bytes. This module has both the encoders and the handlers. Numbers are
+//! eight bytes, little-endian.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -21,27 +21,27 @@ use crate::keyspace::staged::missing;
 use crate::keyspace::{RECORD, WriteContext};
 use crate::values::limits::{self, Limits};
 
-/// A part of an argument that is staged.
+/// A chunk of a staged argument.
 ///
-/// Offset 0 starts the argument anew; any other must be its length so far. The reply is its length
-/// afterwards, or an error when the piece does not fit or there is no room.
+/// Offset 0 restarts the argument; any other offset must equal its current length. The reply is the
+/// new length, or an error if the offset is wrong or memory is full.
 #[derive(Debug, Clone, Copy)]
 pub struct Piece<'a> {
-    /// The argument's stage.
+    /// The argument's stage ID.
     pub id: u64,
-    /// Where the bytes stand in the argument.
+    /// Byte offset of the chunk in the argument.
     pub offset: u64,
-    /// The bytes.
+    /// The chunk's payload.
     pub bytes: &'a [u8],
 }
 
 impl Piece<'_> {
-    /// Appends all of its operation but its bytes.
+    /// Appends the chunk's operation, without the payload.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         self.with_op(|op| encode_op_head(out, op.command, op.db, op.argv()));
     }
 
-    /// Lends its operation, whose bytes stay where they are.
+    /// Calls `f` with the chunk's operation, without copying the payload.
     pub fn with_op<T>(&self, f: impl FnOnce(&OpRef<'_>) -> T) -> T {
         let (id, offset) = (self.id.to_le_bytes(), self.offset.to_le_bytes());
         let words = [&b"_stage"[..], &id, &offset, self.bytes];
@@ -55,8 +55,8 @@ pub fn encode_stage(out: &mut Vec<u8>, id: u64, offset: u64, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends the operation that drops the staged arguments with `ids`, which no command will name. The reply
-/// counts them.
+/// Appends an operation that drops the abandoned staged arguments `ids`. It replies with the number
+/// dropped.
 pub fn encode_drop_stages(out: &mut Vec<u8>, ids: &[u64]) {
     let ids: Vec<[u8; 8]> = ids.iter().map(|id| id.to_le_bytes()).collect();
     let argv: Vec<&[u8]> =
@@ -64,11 +64,11 @@ pub fn encode_drop_stages(out: &mut Vec<u8>, ids: &[u64]) {
     encode_op(out, CommandId::InternalDropStages, Db::STAGE.0, Argv::from(&argv[..]));
 }
 
-/// Bytes of names in one operation.
+/// Maximum total length of the key names in one operation.
 const NAME_BYTES_AT_ONCE: usize = 64 << 10;
 
-/// Cuts named keys into runs, each of one database, of `most` names and 64 KiB at most (or of a
-/// single name): what one operation may hold.
+/// Splits keys into batches that each fit one operation: one database, at most `most` names, and at
+/// most 64 KiB unless a single name is longer.
 pub(crate) fn runs_of_names(
     names: &[(Db, Vec<u8>)],
     most: usize,
@@ -88,32 +88,33 @@ pub(crate) fn runs_of_names(
     })
 }
 
-/// Appends the operation that deletes those of the keys `names` of `db` whose deadline has passed.
-/// The reply, and [`Effects::expired`](crate::Effects::expired), count them. The others are [unlisted](Store::unlist).
+/// Appends an operation that deletes the expired keys among `names` in `db`. The reply and
+/// [`Effects::expired`](crate::Effects::expired) count them. The other keys are [removed from the
+/// expiry tree](Store::unlist).
 pub fn encode_expire<'a>(out: &mut Vec<u8>, db: Db, names: impl IntoIterator<Item = &'a [u8]>) {
     let argv: Vec<&[u8]> = std::iter::once(&b"_expire"[..]).chain(names).collect();
     encode_op(out, CommandId::InternalExpire, db.0, Argv::from(&argv[..]));
 }
 
-/// Appends the operation that removes up to `most` fields of a hash whose deadline has passed, the earliest
-/// first. The reply, and [`Effects::expired_fields`](crate::Effects::expired_fields), count them.
+/// Appends an operation that removes up to `most` expired fields of a hash, earliest first. The
+/// reply and [`Effects::expired_fields`](crate::Effects::expired_fields) count them.
 pub fn encode_expire_fields(out: &mut Vec<u8>, db: Db, name: &[u8], most: u64) {
     let most = IntText::unsigned(most);
     let argv = [&b"_expirefields"[..], name, most.as_bytes()];
     encode_op(out, CommandId::InternalExpireFields, db.0, Argv::from(&argv));
 }
 
-/// Appends the operation that deletes up to `limit` keys whose deadline has passed, the earliest
-/// first. The reply, and [`Effects::expired`](crate::Effects::expired), count them.
+/// Appends an operation that deletes up to `limit` expired keys, earliest first. The reply and
+/// [`Effects::expired`](crate::Effects::expired) count them.
 ///
-/// Nobody proposes it any more, for a key that cannot be read would end the writes of a replica; logs
-/// may hold it.
+/// Nodes no longer propose it, because an unreadable key would halt a replica's writes. Existing
+/// logs may contain it.
 pub fn encode_reclaim(out: &mut Vec<u8>, limit: u64) {
     let argv = [&b"_reclaim"[..], &limit.to_le_bytes()];
     encode_op(out, CommandId::InternalReclaim, 0, Argv::from(&argv));
 }
 
-/// Appends the operation that changes limits, each given by its place in
+/// Appends an operation that changes limits, identified by their index in
 /// [`LIMITS`](crate::LIMITS). The reply is OK.
 pub fn encode_limits(out: &mut Vec<u8>, changes: &[(usize, i64)]) {
     let words: Vec<[u8; 8]> = changes
@@ -131,28 +132,28 @@ pub fn encode_memory(out: &mut Vec<u8>, limit_bytes: u64) {
     encode_op(out, CommandId::InternalMemory, 0, Argv::from(&argv));
 }
 
-/// Appends the operation that has the memory limit admit content up to itself, of which it keeps a part
-/// back before. The reply is OK.
+/// Appends an operation that lets content use the whole memory limit. Until then, part of the limit
+/// is reserved. The reply is OK.
 ///
-/// Builds of engine version 1 do not know it, so its entry asks for version 2.
+/// Its entry requires engine version 2.
 pub fn encode_fill_limit(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalFillLimit, 0, Argv::from(&[&b"_filllimit"[..]]));
 }
 
-/// Appends the operation after which all entries follow the rules of [`FOURTH_ENGINE`](crate::FOURTH_ENGINE),
-/// whatever version they name. The reply is OK.
+/// Appends an operation after which all entries follow the rules of
+/// [`FOURTH_ENGINE`](crate::FOURTH_ENGINE), regardless of their own version. The reply is OK.
 pub fn encode_upgrade(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade, 0, Argv::from(&[&b"_upgrade"[..]]));
 }
 
-/// The same for [`FIFTH_ENGINE`](crate::FIFTH_ENGINE).
+/// Like [`encode_upgrade`], for [`FIFTH_ENGINE`](crate::FIFTH_ENGINE).
 pub fn encode_upgrade_5(out: &mut Vec<u8>) {
     encode_op(out, CommandId::InternalUpgrade5, 0, Argv::from(&[&b"_upgrade5"[..]]));
 }
 
-/// Appends the operation that deletes the keys `names` of `db` to make room, with `only_expiring`
-/// those of them that still have a deadline. The reply, and
-/// [`Effects::evicted`](crate::Effects::evicted), count them.
+/// Appends an operation that evicts the keys `names` from `db`. With `only_expiring`, it skips keys
+/// that no longer have a TTL. The reply and [`Effects::evicted`](crate::Effects::evicted) count the
+/// evicted keys.
 pub fn encode_evict<'a>(
     out: &mut Vec<u8>,
     db: Db,
@@ -164,25 +165,25 @@ pub fn encode_evict<'a>(
     encode_op(out, CommandId::InternalEvict, db.0, Argv::from(&argv[..]));
 }
 
-/// Appends the operation that has operations of its own entry answered `OOM` and not executed: the
-/// one who proposes them knows that there is no room for them. `numbers` rise; they count an entry's
-/// operations from 0, those of a transaction each, the transaction itself not.
+/// Appends an operation that fails other operations of the same entry with `OOM`, because the
+/// proposer knows that they do not fit. `numbers` are ascending, zero-based positions in the entry.
+/// Each command of a transaction counts; the transaction itself does not.
 pub fn encode_deny(out: &mut Vec<u8>, numbers: &[u32]) {
     let numbers: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
     encode_op(out, CommandId::InternalDeny, 0, Argv::from(&[&b"_deny"[..], &numbers]));
 }
 
-/// The numbers that such an operation names; none, if it is another.
+/// Returns the positions listed in a `_DENY` operation, or nothing for any other operation.
 pub fn denied_by<'a>(op: &OpRef<'a>) -> impl Iterator<Item = u32> + use<'a> {
     let is_deny = op.command == CommandId::InternalDeny;
     let numbers = op.argv().get(1).filter(|_| is_deny).unwrap_or_default();
     numbers.as_chunks::<4>().0.iter().map(|number| u32::from_le_bytes(*number))
 }
 
-/// Appends the operation that sets the shard's clock to `now_ms`, which may be earlier than it stood.
-/// The reply is OK.
+/// Appends an operation that sets the shard's clock to `now_ms`, possibly backwards. The reply is
+/// OK.
 ///
-/// Builds of engine version 1 do not know it, so its entry asks for version 2.
+/// Its entry requires engine version 2.
 pub fn encode_clock(out: &mut Vec<u8>, now_ms: u64) {
     let argv = [&b"_clock"[..], &now_ms.to_le_bytes()];
     encode_op(out, CommandId::InternalClock, 0, Argv::from(&argv));
@@ -190,12 +191,11 @@ pub fn encode_clock(out: &mut Vec<u8>, now_ms: u64) {
 
 /// _CLOCK now_ms
 ///
-/// What had expired by the former clock and has not by this one, and was not reclaimed yet, is there
-/// again.
+/// Keys that were expired only by the old clock reappear, unless they were already reclaimed.
 pub(super) fn clock(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     cx.store.set_clock_ms(number(&argv[1])?);
     cx.watches.touch_every_one();
-    // Uses in what is the future now would look like the oldest.
+    // Access times that are now in the future would look like the oldest.
     cx.recency.forget();
     w.ok();
     Ok(())
@@ -214,7 +214,7 @@ pub(super) fn deny(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
 
 /// _MEMORY bytes
 ///
-/// What this replica's pool may take is its node's affair, which has it follow.
+/// The node adjusts the size limit of this replica's pool separately.
 pub(super) fn memory(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let limit_bytes = number(&argv[1])?;
     cx.store.set_limit_bytes(limit_bytes);
@@ -255,7 +255,7 @@ pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let only_expiring = &argv[1] == b"1";
     let before = cx.effects.evicted;
     each_key(cx, argv, 2, |cx, key| {
-        // One whose time has passed goes as well, as evicted.
+        // An expired key is removed too, and counts as evicted.
         let goes = !only_expiring
             || cx.store.get(cx.db, key)?.is_some_and(|it| it.deadline_ms().is_some());
         if goes && cx.remove(key)? {
@@ -267,7 +267,8 @@ pub(super) fn evict(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// Calls `each` with the keys from argument `first` on. Some are fetched together, since a follower has not seen them.
+/// Calls `each` for the keys from argument `first` on. Prefetches them in batches, since they are
+/// cold on a follower.
 fn each_key(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,
@@ -307,7 +308,7 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         _ => return Err(missing()),
     };
     let len = len.saturating_add(bytes.len() as u64);
-    // What the leader stages itself it has held against the limit.
+    // The leader has already checked the data that it stages itself against the limit.
     if cx.entry_version < LONG_OPERATIONS {
         cx.reserve(Store::cost(key.bytes.len(), len).saturating_sub(content_bytes))?;
     } else {
@@ -323,7 +324,8 @@ pub(super) fn stage(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// _LONG id bytes
 ///
-/// An entry gets the operations in its place before it is applied, unless they got lost.
+/// The staged operations replace this one before the entry is applied, so this handler runs only if
+/// they were lost.
 pub(super) fn long(_: &mut WriteContext<'_>, _: Argv<'_>, _: &mut Writer<'_>) -> Outcome {
     Err(missing())
 }
@@ -347,7 +349,7 @@ pub(crate) fn drop_stages(
 pub(super) fn expire(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let before = cx.effects.expired;
     each_key(cx, argv, 1, |cx, key| {
-        // It may have been written anew since it was named.
+        // The key may have been overwritten since the operation was proposed.
         let deadline_ms = cx.store.get(cx.db, key)?.and_then(|record| record.deadline_ms());
         match has_passed(deadline_ms, cx.now_ms) {
             true => cx.expire(cx.db, key, None),
@@ -366,7 +368,7 @@ pub(super) fn expire_fields(
 ) -> Outcome {
     let most = parse_u64(&argv[2]).ok_or(WireError::Syntax)?;
     let key = cx.key(&argv[1]);
-    // It may have been written anew since it was named.
+    // The key may have been overwritten since the operation was proposed.
     let is_hash = cx.store.get(cx.db, &key)?.is_some_and(|record| record.ty() == Type::Hash);
     let removed = if is_hash { cx.expire_fields(&key, most)? } else { 0 };
     w.int(removed as i64);

@@ -1,4 +1,4 @@
-//! What SCAN and its kind share: cursors, options, bounds.
+//! Cursors, options and bounds shared by the SCAN commands.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -10,21 +10,21 @@ use cairn_store::Type;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::gathered::Gathered;
 
-/// What is looked at when no COUNT is given.
+/// Number of elements to examine if COUNT is not given.
 const COUNT_DEFAULT: u64 = 10;
 
-/// Options of SCAN and its kind.
+/// Options of SCAN, HSCAN, SSCAN and ZSCAN.
 pub(super) struct Options<'a> {
     pub(super) pattern: Option<&'a [u8]>,
-    /// How much to look at.
+    /// Number of elements to examine.
     pub(super) count: u64,
-    /// Of SCAN alone.
+    /// The TYPE filter. SCAN only.
     pub(super) ty: Option<&'a [u8]>,
-    /// NOVALUES of HSCAN, and NOSCORES of ZSCAN: names come alone.
+    /// NOVALUES (HSCAN) or NOSCORES (ZSCAN): return only names.
     pub(super) names_alone: bool,
 }
 
-/// Whose options are read.
+/// The target of a scan, which determines the valid options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scanned {
     Keys,
@@ -32,12 +32,12 @@ enum Scanned {
 }
 
 impl<'a> Options<'a> {
-    /// Those of SCAN.
+    /// Parses the options of SCAN.
     pub(super) fn of_scan(args: Args<'a>) -> Outcome<Options<'a>> {
         Options::parse(args, Scanned::Keys)
     }
 
-    /// Those of HSCAN, SSCAN and ZSCAN, by the type that they go through.
+    /// Parses the options of HSCAN, SSCAN or ZSCAN, depending on `ty`.
     pub(super) fn of_members(args: Args<'a>, ty: Type) -> Outcome<Options<'a>> {
         Options::parse(args, Scanned::Members(ty))
     }
@@ -74,7 +74,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether the pattern, if any, fits the name.
+    /// Returns whether `name` matches the pattern, if there is one.
     pub(super) fn fits(&self, name: &[u8]) -> bool {
         match self.pattern {
             None | Some(b"*") => true,
@@ -83,7 +83,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// What `strtoul` reads: Redis lets it decide what a cursor is, signs and the empty text included.
+/// Parses a cursor like `strtoul`, as Redis does: signs and the empty string are accepted.
 pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -98,10 +98,11 @@ pub(super) fn parse_cursor(text: &[u8]) -> Outcome<u64> {
     Ok(if negative { value.wrapping_neg() } else { value })
 }
 
-/// Most elements that one command draws, one drawn twice counting twice: a bound for its reply.
+/// Maximum number of random elements per command, including duplicates. Bounds the reply size.
 const REPEATS_MAX: u64 = 1 << 24;
 
-/// An integer whose negation is one too: a count or a rank whose sign has a meaning of its own.
+/// Parses an integer that can be negated without overflow, for a count or rank whose sign selects a
+/// mode.
 pub(super) fn invertible(text: &[u8]) -> Outcome<i64> {
     match parse_i64(text).ok_or(WireError::NotInteger)? {
         i64::MIN => Err(Failure::reply(
@@ -112,12 +113,12 @@ pub(super) fn invertible(text: &[u8]) -> Outcome<i64> {
     }
 }
 
-/// Refuses to draw more elements than any reply should hold.
+/// Rejects a count of random elements that would make the reply too large.
 pub(super) fn check_repeats(count: u64) -> Outcome {
     if count <= REPEATS_MAX { Ok(()) } else { Err(WireError::OutOfRange.into()) }
 }
 
-/// Replies with the cursor to go on from and what was found.
+/// Replies with the next cursor and the elements found.
 pub(super) fn reply_with_cursor(next: u64, found: &Gathered, w: &mut Writer<'_>) {
     w.array(2);
     w.bulk(IntText::unsigned(next).as_bytes());

@@ -1,8 +1,8 @@
-//! What each command does: one handler a command, by family.
+//! Command handlers: one per command, grouped by command family.
 //!
-//! A handler checks its arguments, looks at the keyspace through its context, writes one reply and
-//! changes what it changes, in this order as far as it can: an error leaves the data as it was and
-//! takes back what was written of the reply. Arity has been checked before it runs.
+//! Where possible, a handler validates its arguments, reads the keyspace through its context,
+//! writes one reply and then modifies the data, in that order. An error leaves the data unchanged
+//! and discards the partial reply. Arity is checked before the handler runs.
 
 pub(crate) mod artifacts;
 pub(crate) mod bits;
@@ -39,7 +39,7 @@ use crate::keyspace::{ReadContext, WriteContext};
 pub(crate) type Read = fn(&mut ReadContext<'_>, Argv<'_>, &mut Writer<'_>) -> Outcome;
 pub(crate) type Write = fn(&mut WriteContext<'_>, Argv<'_>, &mut Writer<'_>) -> Outcome;
 
-/// A row of the table that the engine answers does not compile until it has a handler of its kind.
+/// Compile-time check that every command the engine serves has a handler of the right kind.
 const _: () = {
     let mut at = 0;
     while at < CommandId::ALL.len() {
@@ -55,28 +55,28 @@ const _: () = {
             }
         };
         if !has_handler {
-            panic!("{}", spec.name) // needs a line in `handler` below, of the kind that its row says.
+            panic!("{}", spec.name) // needs an arm in `handler` below that matches `answered_by`.
         }
         at += 1;
     }
 };
 
-/// Who executes a command.
+/// How a command is executed.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     Read(Read),
     Write(Write),
-    /// The engine itself: it is made of others.
+    /// A transaction: the engine executes its commands itself.
     Several,
-    /// It concerns system records of which the engine has a copy: units, the map of shards, receipts.
+    /// Uses system records that the engine caches: migration units, the shard map, dedup records.
     Records,
-    /// Whoever leads the shard, and has agreed on what comes of it ([`Scripts`](crate::Scripts)).
+    /// The shard's leader does a dry run and replicates the effects ([`Scripts`](crate::Scripts)).
     Rehearsed,
     /// The server: the command is about the connection or the node, not about the data.
     Elsewhere,
 }
 
-/// The handler of every command.
+/// Returns the handler for `command`.
 #[inline]
 pub(crate) const fn handler(command: CommandId) -> Handler {
     use CommandId as Id;

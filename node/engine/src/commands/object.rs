@@ -1,4 +1,4 @@
-//! Commands about how a key is kept: OBJECT and MEMORY USAGE.
+//! Key introspection: OBJECT and MEMORY USAGE.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -10,7 +10,7 @@ use crate::keyspace::{ReadContext, Touch};
 use crate::observe::recency::{RecencyPolicy, in_db};
 use crate::values::string;
 
-/// Redis keeps one object for each integer below this, and shows so in its reference count.
+/// Redis shares one object for each integer below this, which shows in its reference count.
 const SHARED_INTEGERS: i64 = 10_000;
 const SHARED_REFERENCES: i64 = i32::MAX as i64;
 
@@ -23,7 +23,7 @@ pub(super) fn encoding(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     Ok(())
 }
 
-/// OBJECT REFCOUNT key: there is one reference to anything, but clients know Redis's figures
+/// OBJECT REFCOUNT key: emulates Redis's counts, which clients expect
 pub(super) fn refcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let Some(record) = cx.find(&argv[2], Touch::Peek)? else {
         w.null();

@@ -1,4 +1,4 @@
-//! The commands about scripts that are answered while one runs.
+//! Scripting commands that are served while a script is running.
 
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::{WireError, database};
@@ -48,10 +48,11 @@ pub(super) fn stats(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// How many libraries and functions there are, for who must not wait for a script to end.
+/// Key of the record with the library and function counts, for readers that must not wait for a
+/// running script.
 pub(crate) const COUNTS: &[u8] = b"{script}functions";
 
-/// How many libraries and functions there are, as the hidden database has it.
+/// Reads the library and function counts from the hidden database.
 fn function_counts(view: View<'_>, db: Db) -> (i64, i64) {
     let text = system::read(view, Db(database::of_scripts(db.0)), COUNTS);
     let text = text.as_deref().map(String::from_utf8_lossy).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! CAIRN.SNAPSHOT: the data of all databases kept by name, and brought back.
+//! CAIRN.SNAPSHOT: named snapshots of all databases, and rollback.
 //!
-//! Taking, dropping and rolling back are operations of the log: each replica does them at the same
-//! index, and the time that a snapshot shows is that of its operation. What LIST and INFO say of
-//! bytes and blocks is this replica's own.
+//! Create, drop and rollback go through the log, so every replica applies them at the same index. A
+//! snapshot's timestamp is that of its operation. The byte and block counts in LIST and INFO are
+//! local to the replica.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +17,18 @@ use crate::keyspace::system::{SystemRecord, scan_but_users};
 use crate::keyspace::{ReadContext, WriteContext, tenants};
 use crate::values::limits::Limits;
 
-/// Snapshots at once: so many are gone through under the shard's lock.
+/// Maximum number of snapshots. They are traversed under the shard's lock.
 const COUNT_MAX: usize = 256;
-/// Bytes of a name.
+/// Maximum length of a snapshot name.
 const NAME_MAX: usize = 255;
-/// Names of later snapshots that an error lists.
+/// Maximum number of later snapshots listed in an error.
 const LISTED_MAX: usize = 8;
 
-/// In entries that need this version of the engine, a rollback leaves the cluster's users as they are. In older ones it
-/// brings back those that there were: every replica must do the same, whenever it comes to the entry.
+/// The engine version from which a rollback preserves the cluster's users. In older entries it
+/// restores the snapshot's users: all replicas must behave the same, whenever they apply the entry.
 pub const KEEPS_USERS: u16 = 3;
 
-/// Checks that a snapshot of this name can be taken beside those that exist.
+/// Checks that a snapshot called `name` can be created, given the existing `names`.
 ///
 /// # Errors
 /// The reply for the client.
@@ -67,7 +67,7 @@ fn names_of(snapshots: Vec<Snapshot>) -> Vec<Vec<u8>> {
 pub(super) fn create(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let name = name(argv)?;
     if read_shard_map(&cx.store.view()).is_some() {
-        // Other shards have the keys, or get them.
+        // The keys are on other shards, or are migrating there.
         return Err(WireError::Elsewhere.into());
     }
     cx.may_fork()?;
@@ -107,7 +107,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         }
         SnapshotOutcome::Done | SnapshotOutcome::Exists => {}
     }
-    // Arguments that were on their way when it was taken: nobody will name them any more.
+    // No command will use the arguments that were staged when the snapshot was taken.
     drop_staged(cx)?;
     keep_users(cx, &users)?;
     cx.keep_tenants(tenants)?;
@@ -118,7 +118,7 @@ pub(super) fn roll_back(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
     done(w)
 }
 
-/// Empties the hidden database but for scripts, which are those of the snapshot now.
+/// Removes the hidden database's records that a rollback invalidates. The snapshot's scripts stay.
 fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
     let mut staged = Vec::new();
     scan_but_users(&cx.store.view(), &mut |record| {
@@ -135,10 +135,11 @@ fn drop_staged(cx: &mut WriteContext<'_>) -> Outcome {
     Ok(())
 }
 
-/// Records of users by name; None for one that is gone.
+/// User records by name; `None` for a deleted user.
 type Users = BTreeMap<Vec<u8>, Option<(Meta, Vec<u8>)>>;
 
-/// The users, and the other records that outlive a rollback, that have changed since the snapshot `name`.
+/// Returns the users, and other records that survive a rollback, that changed since snapshot
+/// `name`.
 fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
     let mut users = Users::new();
     let Some(pin) = store.pin_snapshot(name)? else { return Ok(users) };
@@ -165,7 +166,7 @@ fn changed_users(store: &Store, name: &[u8]) -> Result<Users, StoreError> {
     Ok(users)
 }
 
-/// Puts those in the place of what a snapshot says of them.
+/// Overwrites the snapshot's versions of these records.
 fn keep_users(cx: &mut WriteContext<'_>, users: &Users) -> Outcome {
     for (name, user) in users {
         let key = cx.store.key(name);
@@ -255,7 +256,7 @@ fn no_such(name: &[u8]) -> WireError {
         .error(format!("there is no snapshot '{name}': CAIRN.SNAPSHOT LIST shows those there are"))
 }
 
-/// Names what was taken after `name`, the newest first.
+/// Builds the error that lists the snapshots taken after `name`, newest first.
 fn later(name: &[u8], names: &[Vec<u8>]) -> WireError {
     let later = names.iter().take_while(|other| *other != name);
     let mut names: Vec<String> = later.map(|name| format!("'{}'", name.escape_ascii())).collect();
@@ -422,7 +423,7 @@ mod tests {
         assert!(reply.starts_with(b"-TRYAGAIN"));
     }
 
-    /// Users of the hidden database, as they were and as they are.
+    /// Creates users, takes a snapshot, and then changes them.
     fn change_users(bench: &mut Bench) {
         bench.db = Db::STAGE;
         bench.check(&[
@@ -453,7 +454,7 @@ mod tests {
         ]);
     }
 
-    /// Members of older builds have applied it so, and so has whoever finds it in a log.
+    /// Older builds applied such an entry this way, so a replay must do the same.
     #[test]
     fn a_rollback_of_an_older_entry_does_what_it_did() {
         let mut bench = Bench::before_the_switch();

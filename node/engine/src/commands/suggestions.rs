@@ -11,9 +11,9 @@ use crate::query::arguments::{size, unknown};
 use crate::values::module::suggestions::{STRING_BYTES_MAX, Suggestions, body, split};
 use crate::values::module::{Module, Shape};
 
-/// The weight of a string whose beginning differs from the prefix by a letter: e to the -2.
+/// Score factor for a fuzzy match at edit distance 1: e^-2.
 const MISSPELT_WEIGHT: f32 = 0.135_335_28;
-/// A seek costs as much as going through so many strings.
+/// Cost of a seek, in scanned strings.
 const SEEK_STRINGS: u64 = 16;
 
 /// FT.SUGADD key string score [INCR] [PAYLOAD payload]
@@ -87,7 +87,7 @@ pub(crate) fn get(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) 
     Ok(())
 }
 
-/// The strings with the highest scores, as RediSearch counts those.
+/// Returns the top suggestions, scored as in RediSearch.
 fn best(
     cx: &ReadContext<'_>,
     all: Suggestions<'_>,
@@ -141,7 +141,8 @@ fn letters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.chunk_by(|_, next| next & 0xc0 == 0x80)
 }
 
-/// None if a string begins with the prefix but for one letter. Otherwise no string does that shares so many bytes with it.
+/// Returns `None` if `string` starts with `prefix` within edit distance 1. Otherwise returns a
+/// length `n` such that no string with the same first `n` bytes can match.
 fn hopeless_bytes(prefix: &[u8], string: &[u8]) -> Option<usize> {
     let common = |one, other| -> usize {
         letters(one).zip(letters(other)).take_while(|(a, b)| a == b).map(|(a, _)| a.len()).sum()
@@ -149,7 +150,7 @@ fn hopeless_bytes(prefix: &[u8], string: &[u8]) -> Option<usize> {
     let behind = |text: &[u8], at: usize| at + letters(&text[at..]).next().map_or(0, <[u8]>::len);
     let (at, mut read) = (common(prefix, string), 0);
     let (in_prefix, in_string) = (behind(prefix, at), behind(string, at));
-    // The letter is another, is missing, or is one too many.
+    // Substitution, deletion, insertion.
     for (in_prefix, in_string) in [(in_prefix, in_string), (in_prefix, at), (at, in_string)] {
         let len = common(&prefix[in_prefix..], &string[in_string..]);
         if in_prefix + len == prefix.len() {

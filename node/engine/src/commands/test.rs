@@ -1,4 +1,4 @@
-//! What the tests of the handlers share: an engine over a heap, spoken to as a client would.
+//! Test harness for handlers: an in-memory engine driven by client commands.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::{At, Effects, Engine, Touch};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// An engine, the time, and what a connection knows.
+/// An engine with a clock and per-connection state.
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
     pub(crate) db: Db,
     pub(crate) seed: u64,
-    /// Of the last command.
+    /// Effects of the last command.
     pub(crate) effects: Effects,
     now_ms: u64,
     proto: Proto,
@@ -32,14 +32,14 @@ impl Bench {
         bench
     }
 
-    /// An engine that follows the version which an entry names, as all do before the switch to the fourth.
+    /// Creates an engine that follows each entry's version, as before the upgrade to version 4.
     pub(crate) fn before_the_switch() -> Bench {
         let mut bench = Bench::beside_older_builds();
         bench.engine.store_mut().fill_limit();
         bench
     }
 
-    /// An engine that does what a replica of an older build would.
+    /// Creates an engine that behaves like a replica of an older build.
     pub(crate) fn beside_older_builds() -> Bench {
         let media = HeapMedia::new(32 << 20);
         let options =
@@ -62,12 +62,12 @@ impl Bench {
         bench
     }
 
-    /// Sets a limit which admits about `bytes` beyond what there is.
+    /// Sets a limit that leaves about `bytes` free.
     pub(crate) fn admit_no_more_than(&mut self, bytes: u64) {
         let store = self.engine.store_mut();
         let mut limit_bytes = bytes;
         store.set_limit_bytes(limit_bytes);
-        // How much of its limit the store keeps back is its own affair.
+        // The store may reserve part of the limit.
         while !store.room_for(bytes) {
             limit_bytes += 16 << 10;
             store.set_limit_bytes(limit_bytes);
@@ -100,7 +100,7 @@ impl Bench {
         }
     }
 
-    /// Whether a reading command, words separated by spaces, would hold others up for too long.
+    /// Returns whether a space-separated read command is deferred as too slow.
     pub(crate) fn defers(&mut self, command: &str) -> bool {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let argv = Argv::from(&words[..]);
@@ -112,7 +112,8 @@ impl Bench {
         effects.deferred
     }
 
-    /// Runs one command as the server would: by its row, as a read or as an operation.
+    /// Runs a command as the server would: as a read or an operation, according to the command
+    /// table.
     pub(crate) fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
         self.run_staged(words, &[])
     }
@@ -144,7 +145,7 @@ impl Bench {
         self.apply(&op)
     }
 
-    /// Asserts what is answered, line by line: `command => reply`, where `|` ends lines of the reply. Others are
+    /// Checks lines of the form `command => reply`, where `|` stands for CR LF. Other lines are
     /// comments.
     pub(crate) fn check_all(&mut self, text: &str) {
         let rows: Vec<_> = text.lines().filter_map(|line| line.split_once(" => ")).collect();
@@ -159,7 +160,7 @@ impl Bench {
         self.apply(&op)
     }
 
-    /// Makes one key of the dump of another.
+    /// Copies a key with DUMP and RESTORE.
     pub(crate) fn dump_and_restore(&mut self, from: &str, to: &str) {
         let reply = self.run_line(&format!("DUMP {from}"));
         let start = memchr::memchr(b'\n', &reply).expect("a line") + 1;

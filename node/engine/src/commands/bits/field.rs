@@ -15,7 +15,7 @@ use crate::keyspace::{ReadContext, Touch, WriteContext};
 use crate::values::bitfield::{Canvas, Field, Kind, Overflow, WORD_BYTES};
 use crate::values::string;
 
-/// What is done with one field.
+/// One BITFIELD subcommand.
 #[derive(Clone, Copy)]
 pub(super) struct Operation {
     field: Field,
@@ -41,7 +41,7 @@ pub(crate) fn bitfield(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
         Some(found) => found,
         None => (Stored::default(), execute(Value::Inline(&[]), &operations, w)?),
     };
-    // A string reaches as far as the fields that might have been written.
+    // The string grows to cover every write, even one that failed on overflow.
     let len = reach(&operations);
     if len > old.len || done.has_changed {
         write(cx, &key, old, len.max(old.len), done.words)?;
@@ -103,20 +103,20 @@ fn overflow_named(word: &[u8]) -> Outcome<Overflow> {
     found.map(|(_, overflow)| overflow).ok_or(Failure::reply("ERR Invalid OVERFLOW type specified"))
 }
 
-/// The first bit of a field: `#2` is the third of fields that lie side by side.
+/// Parses a field's bit offset. `#2` means twice the field's width.
 fn place(text: &[u8], kind: Kind) -> Outcome<u64> {
     let Some(number) = text.strip_prefix(b"#") else { return offset(text) };
     let first = offset(number)? * u64::from(kind.bits);
     if first < BITS_MAX { Ok(first) } else { Err(Failure::reply(NO_OFFSET)) }
 }
 
-/// How many bytes the string must have for what is written; 0 where only fields are read.
+/// Returns the string length in bytes that the writes need, or 0 if there are only reads.
 pub(super) fn reach(operations: &[Operation]) -> u64 {
     let written = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
     written.map(|operation| operation.field.end().div_ceil(8)).max().unwrap_or(0)
 }
 
-/// What operations leave to be written.
+/// The words that the operations modified, to be written back.
 struct Done {
     words: BTreeMap<u64, u64>,
     has_changed: bool,
@@ -148,7 +148,8 @@ fn execute(value: Value<'_>, operations: &[Operation], w: &mut Writer<'_>) -> Ou
     Ok(Done { words: canvas.into_words(), has_changed })
 }
 
-/// Writes words into a string that has `len` bytes then, each of its chunks once.
+/// Writes `words` into the string, touching each chunk once. `len` is the resulting length in
+/// bytes.
 fn write(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,

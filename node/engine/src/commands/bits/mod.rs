@@ -1,4 +1,4 @@
-//! Commands on strings as rows of bits.
+//! Bitmap commands.
 
 mod combine;
 mod field;
@@ -17,17 +17,17 @@ use cairn_protocol::op::OpRef;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::string;
 
-/// Bits of the longest string.
+/// Maximum string length in bits.
 const BITS_MAX: u64 = string::LEN_BYTES_MAX * 8;
 const NO_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
-/// The place of a bit. Source: `proto-max-bulk-len` bounds it as it does strings.
+/// Parses a bit offset. As in Redis, `proto-max-bulk-len` bounds it.
 fn offset(text: &[u8]) -> Outcome<u64> {
     let offset = parse_i64(text).and_then(|offset| u64::try_from(offset).ok());
     offset.filter(|offset| *offset < BITS_MAX).ok_or(Failure::reply(NO_OFFSET))
 }
 
-/// How many bytes a string must have for what SETBIT or BITFIELD writes; 0 where they will write nothing.
+/// Returns the string length in bytes that a SETBIT or BITFIELD needs, or 0 if it writes nothing.
 pub(crate) fn reach(op: &OpRef<'_>) -> u64 {
     let argv = op.argv();
     match op.command {

@@ -12,7 +12,7 @@ use crate::values::{bits, string};
 
 /// BITCOUNT key [start end [BYTE | BIT]]
 pub(crate) fn bitcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    // Redis 8 judges these whatever the key holds.
+    // Redis 8 validates the arguments before it looks at the key.
     let places = match argv.len() {
         2 => None,
         4 | 5 => Some((int(&argv[2])?, int(&argv[3])?, unit(argv.get(4))?)),
@@ -26,8 +26,8 @@ pub(crate) fn bitcount(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let len = record.value().len();
     let range = match places {
         None => 0..len * 8,
-        // Places before the beginning are the beginning, so without this "-1 -5" of a short string would
-        // come out as its first byte. BITPOS does take it for that.
+        // Indexes are clamped to the start, so without this case "-1 -5" on a short string would
+        // select its first byte. BITPOS does behave that way.
         Some((start, end, _)) if start < 0 && end < 0 && start > end => 0..0,
         Some((start, end, unit)) => span(start, end, len, unit),
     };
@@ -54,7 +54,7 @@ pub(crate) fn bitpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         _ => return Err(WireError::Syntax.into()),
     };
     let Some(record) = cx.find(&argv[1], Touch::Use)? else {
-        // Zeros without end.
+        // A missing key is an infinite run of zeros.
         w.int(if ones { -1 } else { 0 });
         return Ok(());
     };
@@ -65,14 +65,14 @@ pub(crate) fn bitpos(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
         w.int(-1);
         return Ok(());
     }
-    // Mostly it is found soon, however long the string.
+    // The bit is usually near the start, even in a large string.
     let near = range.start..range.end.min(range.start + READ_BYTES_MAX * 8);
     let mut found = bits::first_bit(value, &near, ones)?;
     if found.is_none() && near.end < range.end {
         cx.may_read(range.end / 8 - range.start / 8)?;
         found = bits::first_bit(value, &(near.end..range.end), ones)?;
     }
-    // Who names no end means a string that zeros follow.
+    // Without an explicit end, the string counts as zero-padded.
     let behind = (!ones && argv.len() < 5).then_some(range.end);
     w.int(found.or(behind).map_or(-1, |bit| bit as i64));
     Ok(())
@@ -82,10 +82,10 @@ fn int(text: &[u8]) -> Outcome<i64> {
     Ok(parse_i64(text).ok_or(WireError::NotInteger)?)
 }
 
-/// Bits in a byte: what places count in where nothing is said.
+/// Bits per byte, the default index unit.
 const BYTE: u64 = 8;
 
-/// How many bits a place counts for.
+/// Parses BYTE or BIT into the number of bits per index.
 fn unit(word: Option<&[u8]>) -> Outcome<u64> {
     match word {
         None => Ok(BYTE),
@@ -95,7 +95,7 @@ fn unit(word: Option<&[u8]>) -> Outcome<u64> {
     }
 }
 
-/// The bits between two places, both included and negative ones counted from the end.
+/// Converts inclusive indexes to a bit range. Negative indexes count from the end.
 fn span(start: i64, end: i64, len_bytes: u64, unit: u64) -> Range<u64> {
     let len = len_bytes * (BYTE / unit);
     let from_start = |place: i64| match u64::try_from(place) {

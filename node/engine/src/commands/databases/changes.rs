@@ -1,4 +1,5 @@
-//! CAIRN.DB CHANGES: the old and new values of one key. The key is an argument, so the rules of users hold for it.
+//! CAIRN.DB CHANGES: the old and new values of one key. The key is an argument, so ACL key patterns
+//! apply.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -12,7 +13,7 @@ use crate::keyspace::ReadContext;
 use crate::values::changes::each_change;
 use crate::values::typed::Typed;
 
-/// Changes of a page unless LIMIT says otherwise, and the bytes after which a page ends in any case.
+/// Default number of changes per page, and the size at which a page ends regardless of LIMIT.
 const COUNT: u64 = 1000;
 const PAGE_BYTES: usize = 64 << 20;
 

@@ -1,4 +1,4 @@
-//! The indexes and aliases of a branch merge by name.
+//! Merges a branch's search indexes and aliases by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::index::elements::{Index, State};
 use crate::keyspace::WriteContext;
 use crate::values::merging::{Conflicts, Place, Side};
 
-/// The meaning of a name.
+/// The index or alias that a name refers to.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Defined {
     /// An index with this definition.
@@ -20,13 +20,13 @@ pub(super) enum Defined {
     Alias(Vec<u8>),
 }
 
-/// The change of one name.
+/// A merge's change to one index or alias.
 pub(super) enum Redefined {
     Gone,
     Alias(Vec<u8>),
-    /// An index begins without documents.
+    /// A new, empty index.
     Made(Index, State),
-    /// An index has more fields or other synonyms, and keeps its documents.
+    /// The index gains fields or changes synonyms, and keeps its documents.
     Altered(Index, State),
 }
 
@@ -40,7 +40,7 @@ pub(super) fn definitions_of(view: &View<'_>, db: Db) -> Outcome<BTreeMap<Vec<u8
     Ok(all)
 }
 
-/// The changes for the origin. `sides` are the base, the origin and the branch.
+/// Returns the changes to apply to the origin. `sides` are the base, the origin and the branch.
 pub(super) fn merge(
     view: &View<'_>,
     sides: [Db; 3],
@@ -83,7 +83,7 @@ fn their_index(view: &View<'_>, [_, db, branch]: [Db; 3], name: &[u8]) -> Outcom
     Ok(Redefined::Made(index, State { looked_at: has_keys.into(), identity, ..State::default() }))
 }
 
-/// Makes such changes in the selected database. Its keys come into new indexes in the background.
+/// Applies `changes` to the selected database. New indexes are backfilled in the background.
 pub(super) fn apply(cx: &mut WriteContext<'_>, changes: &[(Vec<u8>, Redefined)]) -> Outcome {
     if changes.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Commands that describe databases. None of them counts as a use.
+//! Commands that describe databases. None of them counts as an access.
 
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_store::{Db, Facts, Role, StoreError, View};
@@ -20,7 +20,7 @@ pub(super) fn describe(view: &View<'_>, db: Db, now_ms: u64, more: usize, w: &mu
     field(w, "bytes", view.whole_bytes(db));
 }
 
-/// The fields about its use, and what it is.
+/// Writes the database's kind, last access time and TTL.
 pub(super) fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
     w.bulk(b"kind");
     w.bulk(match facts.role {
@@ -32,7 +32,7 @@ pub(super) fn describe_use(facts: &Facts, w: &mut Writer<'_>) {
     field(w, "ttl-ms", facts.rules.ttl_ms);
 }
 
-/// The name by which any client can select a database or a branch.
+/// Returns the fully qualified name of a database or branch, which any client can select.
 pub(super) fn whole_name(
     view: &View<'_>,
     db: Db,
@@ -89,7 +89,7 @@ pub(crate) fn info(cx: &mut ReadContext<'_>, _argv: Argv<'_>, w: &mut Writer<'_>
     w.array(of_role(Role::Branch).count());
     of_role(Role::Branch).for_each(|(branch, _)| w.int(branch.0 as i64));
     w.bulk(b"name");
-    // Released clients take no null for a name.
+    // Released clients do not accept a null name.
     w.bulk(&whole_name(view, db, &facts)?.unwrap_or_default());
     w.bulk(b"branch-names");
     w.array(of_role(Role::Branch).count());

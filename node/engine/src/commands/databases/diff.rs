@@ -11,7 +11,7 @@ use super::states::{alive, differ, other_state};
 use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 
-/// Nodes and keys that a page looks at for each key that it may name.
+/// Budget of tree nodes and keys to visit per requested key.
 const STEPS_A_KEY: u64 = 40;
 
 /// CAIRN.DB DIFF cursor (SNAPSHOT name | DB db | BASE) [COUNT count]
@@ -27,7 +27,7 @@ pub(crate) fn diff(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
             found.push([new.copied(), old.copied()]);
             Ok((found.len() as u64) < most)
         })?;
-    // Values that were both written anew are compared whole.
+    // Values present on both sides are compared in full.
     let bytes = |pair: &[Option<Record<'_>>; 2]| Some(pair[0]?.bytes().min(pair[1]?.bytes()));
     cx.may_read(found.iter().filter_map(bytes).sum())?;
     let mut names = [Vec::new(), Vec::new(), Vec::new()];

@@ -1,4 +1,4 @@
-//! Making snapshots and branches, going back to them, and deleting them.
+//! Creating, restoring and deleting snapshots and branches.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -16,7 +16,7 @@ use crate::keyspace::WriteContext;
 use crate::keyspace::member_numbers::MemberNumbers;
 use crate::keyspace::names::branch_named;
 
-/// Snapshots and branches of a family: so many are gone through under the shard's lock.
+/// Maximum number of snapshots and branches per family. They are traversed under the shard's lock.
 pub(super) const RELATIVES_MAX: u64 = 1024;
 
 /// CAIRN.DB SNAPSHOT name [REPLACE]
@@ -41,7 +41,7 @@ pub(crate) fn snapshot(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     Ok(())
 }
 
-/// Takes a snapshot in the place of those that are `going`, and of the oldest beyond the rule KEEP.
+/// Takes a snapshot, then drops those in `going` and the oldest ones beyond the KEEP limit.
 pub(super) fn take_snapshot(
     cx: &mut WriteContext<'_>,
     name: &[u8],
@@ -92,7 +92,7 @@ pub(crate) fn branch(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// The name for a new branch, unless it is no name or is taken.
+/// Checks that `name` is a valid, unused branch name, and returns it.
 fn free_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
     if !is_of_branch(name) {
         return Err(refusal(format!(
@@ -108,7 +108,7 @@ fn free_name(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<Vec<u8>> {
     Ok(name.to_vec())
 }
 
-/// Makes a relative that has all of `from`. `going` others are about to be deleted.
+/// Forks `from` into a new snapshot or branch. `going` is the number of others about to be deleted.
 fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcome<Db> {
     cx.may_fork()?;
     let view = cx.store.view();
@@ -140,14 +140,14 @@ fn make(cx: &mut WriteContext<'_>, from: Db, facts: Facts, going: u64) -> Outcom
     Ok(made)
 }
 
-/// The number in its family for a new relative of `db`, with `more` free ones behind it: 0 or 1. `own` is the count in
-/// the family's root block.
+/// Finds a free member number in `db`'s family, followed by `more` (0 or 1) free numbers. `own` is
+/// the counter in the family's root block.
 fn free_member(cx: &WriteContext<'_>, db: Db, own: u64, more: u64) -> Outcome<u64> {
     let (view, is_final) = (cx.store.view(), cx.version >= FOURTH_ENGINE);
     let next = if is_final { MemberNumbers::of(&view, db)?.next(db, own) } else { own };
     let mut member = next.max(Db::CLASSIC);
-    // The last number stays free, so that the count never comes round to 0.
-    // The one before it has a tenant's scripts.
+    // The last number is reserved, so that the counter never wraps to 0. The one before it holds a
+    // tenant's scripts.
     let end = MEMBERS - 1 - u64::from(cairn_protocol::database::tenant(db.0).is_some());
     while !is_final || member + more < end {
         if view.role(db.relative(member))?.or(view.role(db.relative(member + more))?).is_none() {

@@ -1,4 +1,5 @@
-//! `_database`: what a leader does for a database by itself, and how a family is made again in another shard.
+//! `_database`: database maintenance proposed by the leader, and rebuilding a migrated family on
+//! its new shard.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -16,23 +17,24 @@ use crate::keyspace::rules::deadline_ms;
 /// A change of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatabaseChange {
-    /// It was read just now.
+    /// Records a read access.
     Use,
-    /// It is due: it goes if its time has passed. Else it follows its schedule, and learns when it is due next.
+    /// Runs due maintenance: deletes the database if it has expired, or else runs its snapshot
+    /// schedule and sets the next due time.
     Tend,
-    /// Its root block says this.
+    /// Sets the metadata in the root block.
     Put(Facts),
-    /// It begins anew with all that this member of its family has.
+    /// Replaces the contents with a fork of this family member.
     Fork(u64),
-    /// It goes, alone.
+    /// Deletes the database.
     Forget,
-    /// These rows say which numbers the families of arriving units have given. They belong to no one database.
+    /// Imports the member-number counters of migrating families. Not specific to one database.
     Numbers(Vec<u8>),
-    /// As `Tend`, for a user's home: its rules stay.
+    /// Like `Tend`, but keeps the rules, for a user's home database.
     TendHome,
-    /// A tenant's history was weighed.
+    /// Records the measured size of a tenant's history.
     Weighed {
-        /// The result.
+        /// The measured size.
         bytes: u64,
         /// The family's count of replaced bytes at that moment.
         at: u64,
@@ -58,7 +60,7 @@ impl DatabaseChange {
                 let own = [5, role as u64, origin, made_ms, used_ms, inherited_bytes, next_member];
                 let rules =
                     [ttl_ms, limit_bytes, policy.into(), keep.into(), branches_below.into()];
-                // Builds before the fourth engine read no further number.
+                // Builds before engine version 4 accept no additional number.
                 let schedule = Some(u64::from(schedule.to_bits())).filter(|bits| *bits != 0);
                 ([&own[..], &rules, schedule.as_slice()].concat(), &facts.name)
             }
@@ -138,13 +140,13 @@ fn tend(cx: &mut WriteContext<'_>, is_home: bool) -> Outcome {
         return cx.renew_tended(db);
     }
     if !cx.has_unit {
-        // The uses of a database that is on its way are noted at the other shard.
+        // Accesses to a migrating database are recorded on the other shard.
         facts.used_ms = cx.now_ms;
         return cx.put_facts(db, &facts);
     }
     cx.forget_but_rules(db, is_home)?;
     if is_home && facts.rules.schedule.seconds == 0 {
-        // The next write starts the time again.
+        // The next write restarts the TTL.
         cx.set_due(db, None)?;
     }
     Ok(())

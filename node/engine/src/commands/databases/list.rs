@@ -1,4 +1,4 @@
-//! CAIRN.DB LIST: all databases from 16 on, or those whose names begin alike.
+//! CAIRN.DB LIST: databases numbered 16 and up, optionally filtered by name prefix.
 
 use std::ops::Range;
 
@@ -18,16 +18,16 @@ use crate::keyspace::ReadContext;
 use crate::keyspace::names::{Directory, number_of};
 use crate::keyspace::units::Holding;
 
-/// Snapshots and directories that a page passes over for each database that it may list.
+/// Budget of snapshots and directories to skip per requested database.
 const PASSED_OVER: u64 = 10;
-/// So many bytes of names are searched in the time that one of these takes.
+/// Bytes of names that can be searched in the time of one step.
 const NAME_BYTES_A_STEP: usize = 256;
 
 /// A page that is being filled. Its methods return the cursor of the next page, if they know it.
 struct Page<'a> {
     view: View<'a>,
     prefix: Option<&'a [u8]>,
-    /// The cursors that are this shard's, from the client's on.
+    /// The cursor range that this shard owns, starting at the client's cursor.
     own: Range<u64>,
     most: u64,
     steps: u64,
@@ -82,7 +82,7 @@ impl Page<'_> {
                 if let Some(next) = self.add_family(entry.db)? {
                     return Ok(Some(next));
                 }
-                // Vacant names cost a step too, but a page must get beyond its cursor.
+                // Vacant names cost a step too, but a page must advance past its cursor.
                 self.steps += u64::from(cursor_of(entry.db) > self.own.start);
             }
             self.steps += 1 + (directory.bytes.len() / NAME_BYTES_A_STEP) as u64;
@@ -90,7 +90,7 @@ impl Page<'_> {
         Ok(Some(0))
     }
 
-    /// Adds the branches of one family, or sends the client on to the shard that has it.
+    /// Adds the branches of one family, or returns a cursor into the shard that owns it.
     fn add_branches(&mut self, family: &[u8]) -> Outcome<Option<u64>> {
         let number = database::parse(family, Db::CLASSIC).ok();
         let unit = Unit::of_family(number.unwrap_or(database_name::placeholder(family)));
@@ -103,7 +103,8 @@ impl Page<'_> {
     }
 }
 
-/// CAIRN.DB LIST cursor [PREFIX prefix] [COUNT count]: a shard stops where its units do, and its cursor names the next.
+/// CAIRN.DB LIST cursor [PREFIX prefix] [COUNT count]: stops at the end of this shard's slot range,
+/// and returns a cursor into the next.
 pub(crate) fn list(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_u64(&argv[2]).ok_or(WireError::InvalidCursor)?;
     let (unit, mut args) = (unit_at(cursor).ok_or(WireError::InvalidCursor)?, Args::new(argv, 3));

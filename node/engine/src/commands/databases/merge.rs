@@ -1,4 +1,4 @@
-//! CAIRN.DB MERGE. The whole merge is planned before anything changes, so a refusal leaves no trace.
+//! CAIRN.DB MERGE. The whole merge is planned first, so a rejected merge changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, WriteContext};
 use crate::values::merging::{self, Conflict, Conflicts, Edit, Merged, Side};
 
-/// Conflicts that an error names, and the bytes that it shows of a name.
+/// Maximum number of conflicts listed in an error, and of bytes shown per name.
 const NAMED_MAX: usize = 5;
 const SHOWN_BYTES: usize = 100;
 
@@ -53,7 +53,7 @@ pub(crate) fn merge(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     }
 }
 
-/// Deletes a merged branch. The origin has all its changes now, and so takes its place for its branches.
+/// Deletes a merged branch and reparents its branches to the origin, which now has all its changes.
 fn forget(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
     for (db, facts) in cx.store.view().family(branch)? {
         if facts.role == Role::Base && facts.origin == branch.member() {
@@ -63,7 +63,8 @@ fn forget(cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
     cx.forget(branch)
 }
 
-/// A trial cannot fork. The base gets the same values by a merge, for the commands that follow in the trial.
+/// Speculative execution cannot fork, so this updates the base by merging into it. Later commands
+/// of the same run then see the same values.
 fn renew_base_on_trial(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outcome {
     let origin = std::mem::replace(&mut cx.db, base);
     let plan = Plan::of(&cx.as_reader(), base, branch, &mut Conflicts::default());
@@ -72,11 +73,11 @@ fn renew_base_on_trial(cx: &mut WriteContext<'_>, base: Db, branch: Db) -> Outco
     applied
 }
 
-/// The changes of the selected database.
+/// The changes to apply to the selected database.
 struct Plan {
-    /// By name.
+    /// Changed keys, sorted by name.
     keys: Vec<(Vec<u8>, Merged)>,
-    /// How many of those are new.
+    /// Number of new keys.
     added: usize,
     definitions: Vec<(Vec<u8>, Redefined)>,
 }
@@ -92,7 +93,8 @@ impl Plan {
         for name in names {
             let [old, own, new] = sides.map(|db| key_in(cx, db, &name));
             let mut records = [old?, own?, new?];
-            // Both sides have outlived the base's deadline. Each may have pushed it on, or made the key anew.
+            // The key has expired in the base but exists on both sides. Each side may have extended
+            // the TTL or recreated the key.
             let mut has_lapsed = false;
             if let [old @ None, Some(_), Some(_)] = &mut records {
                 *old = lapsed(cx, base, &name)?;
@@ -112,7 +114,7 @@ impl Plan {
         sum.try_into().unwrap_or(0)
     }
 
-    /// Definitions come first, so that a new index has the merged keys at once.
+    /// Applies definitions first, so that new indexes cover the merged keys immediately.
     fn apply(&self, cx: &mut WriteContext<'_>, branch: Db) -> Outcome {
         definitions::apply(cx, &self.definitions)?;
         self.keys.iter().try_for_each(|(name, merged)| cx.put_merged(name, merged, branch))?;
@@ -137,7 +139,7 @@ impl Plan {
     }
 }
 
-/// A key of the base whose own deadline has passed since the fork. A hash must have a field left.
+/// Returns a key of the base that has expired since the fork. A hash must have an unexpired field.
 fn lapsed<'a>(cx: &ReadContext<'a>, base: Db, name: &[u8]) -> Outcome<Option<Record<'a>>> {
     let Some(record) = cx.view.get(base, &cx.view.key(name))? else { return Ok(None) };
     let made_ms = cx.view.facts(base)?.map_or(0, |facts| facts.made_ms);

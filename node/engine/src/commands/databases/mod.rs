@@ -1,4 +1,5 @@
-//! CAIRN.DB: one database as a whole. Its snapshots and branches are databases of its family, with numbers of their own.
+//! CAIRN.DB: commands on a whole database. Snapshots and branches are separately numbered databases
+//! in the same family.
 
 mod changes;
 mod definitions;
@@ -32,7 +33,7 @@ use cairn_store::{Db, Facts, Role, View};
 
 use crate::base::failure::{Failure, Outcome};
 
-/// Entries of a page, unless COUNT says otherwise; and at most.
+/// Default and maximum page size, in entries.
 const COUNT: u64 = 100;
 const COUNT_MAX: u64 = 10_000;
 
@@ -44,7 +45,7 @@ fn snapshots_of(view: &View<'_>, db: Db) -> Outcome<Vec<(Db, Facts)>> {
     Ok(all)
 }
 
-/// The snapshot of that name.
+/// Looks up a snapshot of `db` by name.
 fn snapshot_named(view: &View<'_>, db: Db, name: &[u8]) -> Outcome<Db> {
     let found = snapshots_of(view, db)?.into_iter().find(|(_, facts)| facts.name == name);
     found.map(|(snapshot, _)| snapshot).ok_or_else(|| {
@@ -59,13 +60,13 @@ fn refusal(text: String) -> Failure {
     WireError::Custom(text).into()
 }
 
-/// A number that is not negative, and fits a reply.
+/// Parses a non-negative integer that fits a RESP integer.
 fn unsigned(text: &[u8]) -> Outcome<u64> {
     let number = parse_u64(text).filter(|number| i64::try_from(*number).is_ok());
     Ok(number.ok_or(WireError::NotInteger)?)
 }
 
-/// The option COUNT, which must be the last.
+/// Parses the optional COUNT, which must come last.
 fn count(args: &mut Args<'_>) -> Outcome<u64> {
     let count = args.keyword_with_value("COUNT").map_or(Ok(COUNT), unsigned)?;
     match args.is_empty() && count > 0 {
@@ -74,7 +75,7 @@ fn count(args: &mut Args<'_>) -> Outcome<u64> {
     }
 }
 
-/// An entry of a map in a reply.
+/// Writes one entry of a map reply.
 fn field(w: &mut Writer<'_>, name: &str, value: u64) {
     w.bulk(name.as_bytes());
     w.int(i64::try_from(value).unwrap_or(i64::MAX));

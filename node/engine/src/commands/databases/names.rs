@@ -1,6 +1,7 @@
-//! `_name` and `_names`: how nodes learn the numbers of names, and change the directories of names.
+//! `_name` and `_names`: resolving database names to numbers, and updating the name directories.
 //!
-//! The operation's database says which slot is meant. An empty name stands for that of this database's family.
+//! The operation's database selects the slot. An empty name means the name of that database's
+//! family.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;
@@ -16,17 +17,17 @@ use crate::keyspace::{ReadContext, WriteContext};
 
 /// The reply for a name without a number.
 pub const UNKNOWN_NAME: i64 = 0;
-/// The reply for one that needs [`NamesChange::Give`] before its number is used.
+/// The reply for a name that needs [`NamesChange::Give`] before its number is used.
 pub const VACANT_NAME: i64 = -1;
 
 /// A change of one slot's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamesChange<'a> {
-    /// This name gets a number, or keeps the one that it has. The reply is that number.
+    /// Assigns a number to the name unless it has one. Replies with the number.
     Give(&'a [u8]),
-    /// Names without a database are marked, and those that were marked go.
+    /// Marks names that have no database, and removes those already marked.
     Sweep,
-    /// This directory comes from another shard.
+    /// Imports a directory from another shard.
     Put(&'a [u8]),
 }
 
@@ -80,7 +81,7 @@ pub(crate) fn change(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// The directory if it has to change, and the name's database.
+/// Returns the updated directory, if it changes, and the name's database.
 fn give(cx: &WriteContext<'_>, name: &[u8]) -> Outcome<(Option<Directory<'static>>, Option<Db>)> {
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     if let Some(Entry { db, is_vacant, .. }) = entry_of(&directory, cx.db, name) {

@@ -1,4 +1,4 @@
-//! CAIRN.DB SET: a database's deadline, limit, and how much history it has.
+//! CAIRN.DB SET: a database's TTL, memory limit and history retention.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -86,7 +86,7 @@ fn schedule(db: Db, seconds: u64, keep: u64) -> Outcome<Schedule> {
 fn policy(name: &[u8]) -> Outcome<EvictionPolicy> {
     let mut names = EvictionPolicy::NAMES.into_iter();
     match names.find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
-        // A node counts either when keys were used or how often, for all its databases.
+        // A node tracks either recency or frequency, for all its databases.
         Some((_, policy)) if policy.recency() == EvictionPolicy::NoEviction.recency() => Ok(policy),
         _ => Err(Failure::reply(
             "ERR the POLICY of a database is one of noeviction, allkeys-lru, allkeys-random, volatile-lru, \

@@ -1,4 +1,4 @@
-//! Snapshots that a database takes by itself. Time is divided into periods from 1970 on, and each gets one at most.
+//! Scheduled database snapshots: at most one per period, with periods aligned to the Unix epoch.
 
 use super::history::take_snapshot;
 use super::snapshots_of;
@@ -7,10 +7,10 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::query::expression::calendar::{self, Moment};
 
-/// The beginning of their names. The time follows.
+/// Name prefix of scheduled snapshots. A timestamp follows it.
 const PREFIX: &[u8] = b"auto-";
 
-/// Takes the snapshot of this period, unless the last one has the same keys.
+/// Takes this period's snapshot, unless nothing has changed since the last one.
 pub(super) fn follow(cx: &mut WriteContext<'_>) -> Outcome {
     let schedule = cx.facts(cx.db)?.rules.schedule;
     let Some(next_ms) = schedule.next_after(cx.now_ms) else { return Ok(()) };
@@ -28,7 +28,7 @@ pub(super) fn follow(cx: &mut WriteContext<'_>) -> Outcome {
     let (name, kept) = ([PREFIX, &time].concat(), usize::from(schedule.keep).saturating_sub(1));
     let going = own.iter().enumerate().filter(|(at, (_, it))| *at >= kept || it.name == name);
     match take_snapshot(cx, &name, going.map(|(_, (db, _))| *db).collect()) {
-        // A family that has all the snapshots it may have tries again in the next period.
+        // A family at its snapshot limit retries in the next period.
         Ok(_) | Err(Failure::Reply(_)) => Ok(()),
         Err(failure) => Err(failure),
     }

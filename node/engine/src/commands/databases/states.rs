@@ -1,4 +1,4 @@
-//! The other state that a command compares its database with, and whether two states differ.
+//! Selecting the database to compare against, and comparing two databases.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::{WireError, database};
@@ -11,7 +11,7 @@ use crate::keyspace::ReadContext;
 use crate::keyspace::rules::check_exists;
 use crate::values::typed::same_value;
 
-/// Nodes and keys that a walk looks at before it hands over the keys that it has found.
+/// Tree nodes and keys visited per batch of a comparison.
 const STEPS_AT_ONCE: u64 = 1000;
 
 /// Reads SNAPSHOT name, DB db or BASE.
@@ -26,7 +26,7 @@ pub(super) fn other_state(cx: &ReadContext<'_>, args: &mut Args<'_>) -> Outcome<
     existing(&cx.view, Db(database::parse(number, Db::CLASSIC)?))
 }
 
-/// Refuses a snapshot or a branch that is gone.
+/// Returns `db`, or an error if it is a deleted snapshot or branch.
 pub(super) fn existing(view: &View<'_>, db: Db) -> Outcome<Db> {
     check_exists(view, db)?.map_or(Ok(db), |refusal| Err(refusal.into()))
 }
@@ -41,7 +41,7 @@ fn base_of(view: &View<'_>, branch: Db) -> Outcome<(Db, Facts)> {
     })
 }
 
-/// The base of a branch, which must be one of `origin`.
+/// Returns the base of `branch`, which must be a branch of `origin`.
 pub(super) fn base_between(view: &View<'_>, origin: Db, branch: Db) -> Outcome<Db> {
     let (base, facts) = base_of(view, branch)?;
     match branch.relative(facts.origin) {
@@ -53,7 +53,7 @@ pub(super) fn base_between(view: &View<'_>, origin: Db, branch: Db) -> Outcome<D
     }
 }
 
-/// A stored record, if it is a key now.
+/// Filters out an expired record.
 pub(super) fn alive<'a>(
     cx: &ReadContext<'_>,
     record: Option<Record<'a>>,
@@ -64,12 +64,12 @@ pub(super) fn alive<'a>(
     })
 }
 
-/// A key of any database, if it exists now. That is no use of it.
+/// Looks up an unexpired key in any database, without recording an access.
 pub(super) fn key_in<'a>(cx: &ReadContext<'a>, db: Db, name: &[u8]) -> Outcome<Option<Record<'a>>> {
     alive(cx, cx.view.get(db, &cx.view.key(name))?)
 }
 
-/// Whether two keys differ in type, value or deadline.
+/// Returns whether two keys differ in type, value or expiry time.
 pub(super) fn differ<'a>(view: &View<'a>, new: &Record<'a>, old: &Record<'a>) -> Outcome<bool> {
     Ok(new.deadline_ms() != old.deadline_ms() || !same_value(view, new, old)?)
 }

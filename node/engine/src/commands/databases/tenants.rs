@@ -1,4 +1,5 @@
-//! `_tenant`: the beginning and the end of a tenant's family. The operation's database says which slot is meant.
+//! `_tenant`: creates, updates and deletes a tenant's family. The operation's database selects the
+//! slot.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
@@ -54,7 +55,7 @@ fn put(cx: &mut WriteContext<'_>, name: &[u8], args: Args<'_>) -> Outcome<Db> {
 fn delete(cx: &mut WriteContext<'_>, name: &[u8], mut args: Args<'_>) -> Outcome<Db> {
     let directory = Directory::of(&cx.store.view(), database::slot(cx.db.0))?;
     let Some(db) = directory.named(name).map(|entry| entry.db) else { return Ok(Db(0)) };
-    // No number is given twice, so a late step cannot delete a new tenant of the same name.
+    // Numbers are never reused, so a delayed step cannot delete a new tenant of the same name.
     if cx.version >= FIFTH_ENGINE && args.uint().is_ok_and(|number| number != db.0) {
         return Ok(Db(0));
     }

@@ -45,7 +45,7 @@ fn apply(bench: &mut Bench, mut ops: &[u8]) {
     }
 }
 
-/// Does what a leader does at a tick.
+/// Runs one round of the leader's maintenance.
 fn tick(bench: &mut Bench) {
     let (now_ms, mut ops) = (bench.now_ms(), Vec::new());
     for db in bench.engine.recency().take_databases() {
@@ -243,7 +243,7 @@ impl Bodies for Sent {
     }
 }
 
-/// Sends what has changed since `before`, as a transaction that fills units does; returns what was sent from.
+/// Migrates the changes since `before`, and returns the pinned state that was sent.
 fn send(from: &mut Bench, to: &mut Bench, before: Option<&Pin>) -> Pin {
     let (now, mut sent) = (from.engine.store_mut().pin(), Sent(Vec::new()));
     encode_families(&now.view(), before.map(Pin::view).as_ref(), Run::ALL, &mut sent).unwrap();

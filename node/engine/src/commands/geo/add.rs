@@ -1,4 +1,4 @@
-//! Giving members positions.
+//! GEOADD.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;

@@ -1,4 +1,4 @@
-//! Commands on positions, which are members of sorted sets.
+//! Geospatial commands. Positions are stored in sorted sets.
 
 mod add;
 mod nearest;
@@ -21,7 +21,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::values::geo::Position;
 use crate::values::long_double::LongDouble;
 
-/// What distances are given in.
+/// A unit of distance.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Unit {
     metres: f64,

@@ -1,23 +1,23 @@
-//! The first of many by an order, without sorting the others.
+//! Partial sort.
 
 use std::cmp::Ordering;
 
-/// Partitions within partitions after which the rest is sorted whole. Choosing the middle of a few gives
-/// no more than half of these for any likely input; what somebody has arranged must not take quadratic time.
+/// Partition depth at which to fall back to a full sort, so that adversarial input cannot take
+/// quadratic time. With median pivots, ordinary input needs at most half this depth.
 const DEPTH_MAX: u32 = 64;
 
-/// Brings the `wanted` first of `items` to the front, in order.
+/// Moves the `wanted` smallest items to the front, in order.
 ///
-/// Those that compare equal come in the order in which Redis has them, which is no order of their own: it
-/// follows from how Bentley and McIlroy's quicksort swaps ("Engineering a Sort Function", 1993), and decides
-/// which of several members at one place are among the `COUNT` nearest.
+/// Ties are ordered as in Redis. That order results from the swaps of Bentley and McIlroy's
+/// quicksort ("Engineering a Sort Function", 1993), and decides which of several members at the
+/// same position are among the `COUNT` nearest.
 pub(super) fn sort_first<T>(
     items: &mut [T],
     wanted: usize,
     compare: &mut impl FnMut(&T, &T) -> Ordering,
 ) {
     if wanted >= items.len() {
-        // Redis sorts all by merging, which keeps equal ones as they came.
+        // For a full sort Redis uses a merge sort, which is stable.
         return items.sort_by(compare);
     }
     sort_part(items, wanted, DEPTH_MAX, compare);
@@ -53,12 +53,12 @@ fn insert_each<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering)
     }
 }
 
-/// Puts what is less than some item to the front, what is greater to the end, and what is equal between
-/// them; returns how many are less and how many greater.
+/// Three-way partition. Returns the numbers of items less than and greater than the pivot.
 fn partition<T>(items: &mut [T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> (usize, usize) {
     let (len, middle) = (items.len(), middle_of(items, compare));
     items.swap(0, middle);
-    // Equal ones gather at both ends first: before `less_from` and behind `greater_to`.
+    // Items equal to the pivot first collect at both ends: before `less_from` and after
+    // `greater_to`.
     let (mut less_from, mut low) = (1, 1);
     let (mut high, mut greater_to) = (len - 1, len - 1);
     loop {
@@ -103,7 +103,7 @@ fn swap_ends<T>(items: &mut [T], count: usize) {
     (0..count).for_each(|at| items.swap(at, behind + at));
 }
 
-/// Where an item stands that is likely in the middle: of three, or of three times three when there are many.
+/// Returns the pivot's index: the median of three, or of three medians for large inputs.
 fn middle_of<T>(items: &[T], compare: &mut impl FnMut(&T, &T) -> Ordering) -> usize {
     let (len, middle) = (items.len(), items.len() / 2);
     let mut median = |a: usize, b: usize, c: usize| {
@@ -153,8 +153,8 @@ mod tests {
         }
     }
 
-    /// McIlroy's "A Killer Adversary for Quicksort": answers are made up so that each item chosen for the
-    /// middle turns out to be one of the least.
+    /// McIlroy's "A Killer Adversary for Quicksort": the comparator makes every pivot one of the
+    /// smallest items.
     #[test]
     fn an_adversary_gets_no_quadratic_time() {
         const LEN: usize = 50_000;

@@ -1,4 +1,4 @@
-//! What the commands that search ask for.
+//! Argument parsing for geo searches.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};
@@ -11,15 +11,15 @@ use crate::keyspace::ReadContext;
 use crate::values::geo::{Area, Position, Shape};
 use crate::values::zset::ZSet;
 
-/// A search, and what becomes of what it finds.
+/// A parsed geo search and its output options.
 pub(super) struct Query<'a, 'v> {
-    /// Where to look; `None` when there is no such key.
+    /// The set to search, or `None` if the key does not exist.
     pub(super) set: Option<ZSet<'a>>,
     pub(super) area: Area,
     pub(super) unit: Unit,
     pub(super) order: Option<Direction>,
     pub(super) count: Option<u64>,
-    /// The first that are found will do.
+    /// ANY: stop as soon as there are enough matches.
     pub(super) any: bool,
     pub(super) with: With,
     /// The key to store the result in.
@@ -34,7 +34,7 @@ pub(super) enum Direction {
     Farthest,
 }
 
-/// What is told of each member beside its name.
+/// The WITHDIST, WITHHASH and WITHCOORD options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct With {
     pub(super) distance: bool,
@@ -48,7 +48,7 @@ impl With {
     }
 }
 
-/// What stands at fixed places of a command, and which options it has.
+/// A command's positional arguments and allowed options.
 #[derive(Clone, Copy)]
 struct Form {
     /// The argument that names the set.
@@ -79,7 +79,7 @@ impl Form {
     }
 }
 
-/// What was read so far.
+/// The options parsed so far.
 #[derive(Default)]
 struct Draft<'v> {
     centre: Option<Position>,
@@ -101,8 +101,7 @@ enum From {
 }
 
 impl<'a, 'v> Query<'a, 'v> {
-    /// Looks the set up and reads the arguments, each mistake being told in the order in which Redis comes
-    /// upon it.
+    /// Looks up the set and parses the arguments. Reports errors in the same order as Redis.
     pub(super) fn parse(
         cx: &mut ReadContext<'a>,
         command: CommandId,
@@ -117,7 +116,7 @@ impl<'a, 'v> Query<'a, 'v> {
                 draft.centre = Some(take_position(&mut args)?);
                 draft.take_radius(&mut args)?;
             }
-            // Nothing is found without a set: only the options count.
+            // Without a set there are no results, so only the options are validated.
             Centre::Member if set.is_none() => args = Args::new(argv, form.source + 4),
             Centre::Member => {
                 draft.centre = position_of(set.as_ref(), args.take()?)?;
@@ -132,7 +131,7 @@ impl<'a, 'v> Query<'a, 'v> {
             draft.take(&mut args, command, form, set.as_ref())?;
         }
         draft.check(command, form, &argv[0])?;
-        // Without a set there may be neither, and nothing is looked for.
+        // Without a set, centre and shape may be missing. They are unused then.
         let centre = draft.centre.unwrap_or(Position { longitude: 0.0, latitude: 0.0 });
         let area = match draft.shape {
             Some(Shape::Polygon(vertices)) => Area::polygon(vertices),
@@ -198,7 +197,7 @@ impl<'v> Draft<'v> {
         {
             self.take_polygon(args)?;
         } else if is_polygon {
-            // It says where it is.
+            // A polygon excludes a centre and any other shape.
             return Err(WireError::Syntax.into());
         } else if searches
             && self.from != Some(From::Position)
@@ -266,7 +265,7 @@ impl<'v> Draft<'v> {
         Ok(())
     }
 
-    /// Whether the options go together.
+    /// Checks that the options are compatible.
     fn check(&self, command: CommandId, form: Form, name: &[u8]) -> Outcome {
         let searches = form.centre == Centre::Options;
         let is_polygon = matches!(self.shape, Some(Shape::Polygon(_)));
@@ -296,7 +295,7 @@ fn take_length(args: &mut Args<'_>, mistake: &'static str) -> Outcome<f64> {
     args.float().map_err(|_| Failure::reply(mistake))
 }
 
-/// Where a member is; `None` without a set, in which nothing will be looked for.
+/// Returns a member's position, or `None` if the set does not exist.
 fn position_of(set: Option<&ZSet<'_>>, member: &[u8]) -> Outcome<Option<Position>> {
     let Some(set) = set else { return Ok(None) };
     match set.score(member)? {

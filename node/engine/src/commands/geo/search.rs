@@ -1,4 +1,4 @@
-//! Members in an area.
+//! GEOSEARCH, GEORADIUS and their variants.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -67,7 +67,7 @@ pub(crate) fn georadiusbymember(
     reply_or_store(cx, CommandId::GeoRadiusByMember, argv, w)
 }
 
-/// Members that a command goes through.
+/// Returns the number of members that the search would scan.
 pub(crate) fn members_in_reach(
     cx: &mut ReadContext<'_>,
     command: CommandId,
@@ -82,13 +82,13 @@ pub(crate) fn members_in_reach(
 struct Found<'a> {
     name: Cow<'a, [u8]>,
     score: f64,
-    /// From the centre; 0 unless the query needs it.
+    /// Distance from the centre; 0 unless the query needs it.
     metres: f64,
 }
 
-/// So many scores are judged in the time that one member is read and answered in.
+/// Number of scores that can be tested in the time it takes to read and return one member.
 const SCORES_A_MEMBER: u64 = 4;
-/// Scores that are judged between two questions whether the search may go on under the lock.
+/// Scores tested between checks of the work budget for reads under the lock.
 const STEP: u64 = 512;
 
 fn reply(
@@ -131,7 +131,7 @@ fn reply_or_store(
     Ok(())
 }
 
-/// What lies in the area, in the order that was asked for.
+/// Returns the members in the area, in the requested order.
 fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<'a>>> {
     let Some(set) = &query.set else { return Ok(Vec::new()) };
     let spans = spans(set, &query.area)?;
@@ -174,7 +174,7 @@ fn search<'a>(cx: &ReadContext<'_>, query: &Query<'a, '_>) -> Outcome<Vec<Found<
     Ok(found)
 }
 
-/// The ranks of the members that may lie in an area: those in its cells.
+/// Returns the rank ranges of the geohash cells that cover `area`.
 fn spans(set: &ZSet<'_>, area: &Area) -> Outcome<Vec<Range<u64>>> {
     let span = |(from, to): (f64, f64)| {
         let min = ScoreEnd { score: from, exclusive: false };
@@ -256,7 +256,7 @@ mod tests {
         )]);
     }
 
-    /// Wanted values were answered by valkey-server 9.1.
+    /// Expected replies are from valkey-server 9.1.
     #[test]
     fn polygons_say_where_they_are() {
         let mut bench = sicily();
@@ -271,7 +271,7 @@ mod tests {
             ),
             (&format!("GEOSEARCH s {square} COUNT 1"), "*1|$7|Palermo"),
             (&format!("GEOSEARCH s {square}"), "*4|$9|Agrigento|$7|Palermo|$5|edge1|$7|Catania"),
-            // Its sides may cross each other.
+            // A polygon may intersect itself.
             ("GEOSEARCH s bypolygon 4 12 37 16 39 16 37 12 39 ASC", "*2|$7|Palermo|$7|Catania"),
             ("GEOSEARCH s BYPOLYGON 3 -1 0 1 0 0 1 WITHDIST", "*1|*2|$4|zero|$10|37078.6390"),
             (&format!("GEOSEARCHSTORE d s {square} STOREDIST"), ":4"),
@@ -306,7 +306,7 @@ mod tests {
                 "ZRANGE d 0 -1 WITHSCORES",
                 "*4|$7|Palermo|$16|3479099956230698|$7|Catania|$16|3479447370796909",
             ),
-            // The last of them counts.
+            // The last STORE or STOREDIST wins.
             ("GEORADIUSBYMEMBER s Palermo 200 km STORE e STOREDIST d", ":3"),
             ("EXISTS e", ":0"),
             ("ZRANGE d 0 0 WITHSCORES", "*2|$7|Palermo|$1|0"),

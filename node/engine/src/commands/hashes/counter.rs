@@ -1,4 +1,4 @@
-//! Fields that are numbers.
+//! HINCRBY and HINCRBYFLOAT.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::{IntText, MAX_INT_TEXT, parse_i64};

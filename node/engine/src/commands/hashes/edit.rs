@@ -23,7 +23,7 @@ pub(crate) fn hmset(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// Sets all fields or none; returns how many are new.
+/// Sets the fields atomically, and returns the number of new ones.
 fn set_fields(cx: &mut WriteContext<'_>, argv: Argv<'_>, command: CommandId) -> Outcome<i64> {
     if argv.len() % 2 == 1 {
         return Err(WireError::WrongArity(command.spec().name).into());
@@ -52,7 +52,7 @@ fn set_fields(cx: &mut WriteContext<'_>, argv: Argv<'_>, command: CommandId) -> 
     )
 }
 
-/// What is made where there is no hash, for a change that adds `cost` at most.
+/// Describes a hash write that adds at most `cost` bytes, including how to create a missing hash.
 pub(super) fn plan(cost: u64) -> Plan {
     Plan { ty: Type::Hash, fresh: Encoding::Listpack, cost }
 }

@@ -1,4 +1,4 @@
-//! Deadlines of single fields: setting, clearing and telling them.
+//! Setting, clearing and reporting the TTLs of hash fields.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -13,13 +13,13 @@ use crate::observe::events::Named;
 use crate::values::fields::{self, NamedFields};
 use crate::values::members::Members;
 
-/// What is told of a field that is not there.
+/// Reply for a missing field.
 const NO_FIELD: i64 = -2;
-/// What is told of one without a deadline.
+/// Reply for a field without a TTL.
 const NO_DEADLINE: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
 const DONE: i64 = 1;
-/// What is told of a field whose new deadline had passed already.
+/// Reply for a field whose new expiry time is in the past.
 const DELETED: i64 = 2;
 
 pub(super) const SECOND_MS: i64 = 1000;
@@ -48,7 +48,7 @@ pub(crate) fn hpexpiretime(
     report(cx, argv, w, |deadline, _| deadline)
 }
 
-/// Replies for each field what `f` makes of its deadline and now.
+/// Replies with `f(expiry time, now)` for each field.
 fn report(
     cx: &mut ReadContext<'_>,
     argv: Argv<'_>,
@@ -107,22 +107,22 @@ fn expire(
     Ok(())
 }
 
-/// Refuses a key that holds something else before anything is said of the arguments, as Redis does.
+/// Checks the key's type. As in Redis, WRONGTYPE takes precedence over argument errors.
 pub(super) fn check_type(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome {
     cx.look_at_members(key, Type::Hash, |_| Ok(())).map(|_| ())
 }
 
-/// When a field's deadline may be changed.
+/// The condition for changing a field's TTL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnlyIf {
     Always,
-    /// It has none.
+    /// NX: the field has no TTL.
     None,
-    /// It has one.
+    /// XX: the field has a TTL.
     Some,
-    /// It has one, and the new one is later.
+    /// GT: the field has a TTL, and the new one is longer.
     Later,
-    /// It has none, or the new one is earlier.
+    /// LT: the field has no TTL, or the new one is shorter.
     Earlier,
 }
 
@@ -138,7 +138,7 @@ impl OnlyIf {
     }
 }
 
-/// The options may stand on either side of the fields.
+/// Options may come before or after the fields.
 fn parse_expire(argv: Argv<'_>) -> Outcome<(OnlyIf, NamedFields<'_>)> {
     let (mut only_if, mut fields, mut conditions) = (OnlyIf::Always, None, 0u8);
     let mut at = 3;
@@ -188,7 +188,7 @@ pub(super) fn unknown(argument: &[u8]) -> Failure {
     Failure::Reply(WireError::Custom(format!("ERR unknown argument: {text}")))
 }
 
-/// Gives fields another deadline, or none; says of each what came of it.
+/// Sets or clears the fields' expiry times, and returns each field's reply code.
 pub(super) fn change_deadlines(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -234,7 +234,7 @@ pub(super) fn change_deadlines(
     })
 }
 
-/// What deadlines add to the content at most where the fields have none.
+/// Returns an upper bound on the bytes that adding TTLs to the fields takes.
 fn cost_of(cx: &mut WriteContext<'_>, key: &Key<'_>, fields: NamedFields<'_>) -> Outcome<u64> {
     let cost = cx.look_at_members(key, Type::Hash, |hash| {
         let mut cost = 0;

@@ -58,8 +58,8 @@ pub(crate) fn hstrlen(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     Ok(())
 }
 
-/// Replies with the value of each field, for a command that changes them next; with `goes` a field that
-/// is named again is not there any more.
+/// Replies with each field's value before the command modifies it. If `goes` is set, the fields are
+/// being deleted, so a repeated field yields null.
 pub(super) fn reply_values(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,

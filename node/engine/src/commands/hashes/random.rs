@@ -1,4 +1,4 @@
-//! HRANDFIELD: fields drawn by the seed.
+//! HRANDFIELD, driven by the operation's seed.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -23,7 +23,7 @@ pub(crate) fn hrandfield(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Write
     let repeats = count < 0;
     let wanted = if repeats { count.unsigned_abs() } else { hash.len().min(count as u64) };
     check_repeats(wanted)?;
-    // Many of a large hash are found by going through all of it.
+    // Sampling many fields of a large hash scans all of it.
     cx.may_take(wanted + hash.expired())?;
     let nested = with_values && w.proto() == Proto::Resp3;
     w.array(wanted as usize * if with_values && !nested { 2 } else { 1 });

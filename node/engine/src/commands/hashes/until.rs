@@ -1,4 +1,4 @@
-//! HGETEX and HSETEX: values, and deadlines with them.
+//! HGETEX and HSETEX: read or write fields and change their TTLs.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -16,10 +16,10 @@ use crate::values::fields::{self, NamedFields};
 use crate::values::hash;
 use crate::values::members::Members;
 
-/// What HSETEX and HGETEX do with deadlines.
+/// The TTL option of HSETEX and HGETEX.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Until {
-    /// HGETEX leaves them, HSETEX takes them away.
+    /// No option: HGETEX keeps TTLs, HSETEX clears them.
     Unsaid,
     Deadline(u64),
     Persist,
@@ -158,7 +158,7 @@ pub(crate) fn hsetex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             let mut changed = !is_past;
             for (field, value) in fields.pairs() {
                 match until {
-                    // It would be set and be gone.
+                    // The field would expire immediately.
                     _ if is_past => changed |= hash.remove(field)?,
                     Until::Deadline(deadline_ms) => {
                         hash.put_until(field, value, deadline_ms)?;

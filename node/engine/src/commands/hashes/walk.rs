@@ -1,4 +1,4 @@
-//! Going through all fields.
+//! HGETALL, HKEYS, HVALS and HSCAN.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};
@@ -93,7 +93,7 @@ mod tests {
     use crate::commands::internal::encode_limits;
     use crate::commands::test::Bench;
 
-    /// More bytes than a packed hash has, in an order that is neither that of the names nor that of their hashes.
+    /// Fills a hash beyond the packed size limit, in neither name order nor hash order.
     fn fill_small(bench: &mut Bench) -> Vec<String> {
         let names: Vec<String> = (0..128).map(|n| format!("field-{}", n * 37 % 128)).collect();
         for name in &names {

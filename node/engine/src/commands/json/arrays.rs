@@ -65,7 +65,7 @@ pub(crate) fn arrpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         return Err(Failure::reply("ERR legacy paths are supported only with FORMAT STRINGS"));
     }
     edit(cx, &argv[1], &path, |nodes, edits| {
-        // The elements that an array loses to the same index are neighbours.
+        // Repeated pops at the same index remove a contiguous range.
         let mut gaps = BTreeMap::<usize, Range<usize>>::new();
         let results = each_array(&nodes, true, |array| {
             let gap = gaps.entry(array.place()).or_insert(0..0);
@@ -91,7 +91,7 @@ pub(crate) fn arrpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     })
 }
 
-/// JSON.ARRTRIM key path start stop: `stop` stays too
+/// JSON.ARRTRIM key path start stop: `stop` is inclusive
 pub(crate) fn arrtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (path, mut args) = (path_at(argv, 2)?, Args::new(argv, 3));
     let (start, stop) = (args.int()?, args.int()?);
@@ -117,7 +117,7 @@ pub(crate) fn arrtrim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     })
 }
 
-/// The result of `change` for each match that is an array. `walks` says that `change` looks for an element.
+/// Calls `change` for each match that is an array. Set `walks` if `change` scans the elements.
 fn each_array<'d, T>(
     nodes: &[Node<'d>],
     walks: bool,
@@ -130,7 +130,7 @@ fn each_array<'d, T>(
     nodes.iter().map(|node| is_array(node).then(|| change(node)).transpose()).collect()
 }
 
-/// The element nearest to an index, in an array whose last is `last`.
+/// Resolves a possibly negative index and clamps it to `0..=last`.
 fn clamped(index: i64, last: usize) -> usize {
     let index = if index < 0 { index + 1 + last as i64 } else { index };
     index.clamp(0, last as i64) as usize

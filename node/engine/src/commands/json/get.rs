@@ -12,7 +12,8 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::json::{Document, Layout, Node, Path, escape};
 
-/// Bytes of the values that one JSON.MGET answers with. A short command can name a long document many times.
+/// Maximum total size of the values in a JSON.MGET reply. A small command can name a large document
+/// many times.
 const MGET_BYTES_MAX: u64 = 1 << 30;
 
 /// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path ...]
@@ -71,7 +72,7 @@ pub(crate) fn mget(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         };
         let nodes = find(cx, &document, path)?;
         matched_bytes += bytes_of(&nodes)?;
-        // The way to the matches counts too.
+        // The traversal that finds the matches counts too.
         passed_bytes += if path.is_single() { 0 } else { document.len_bytes() as u64 };
         cx.may_copy(matched_bytes + passed_bytes)?;
         cairn_protocol::fuel::hold(matched_bytes as usize);
@@ -114,7 +115,7 @@ impl<'a> Options<'a> {
             } else if args.keyword("FORMAT") {
                 options.format = Format::named(value(&mut args)?, "STRING")?;
             } else if !args.keyword("NOESCAPE") {
-                // Old clients send that word. No more is ever escaped than has to be.
+                // Old clients send NOESCAPE. It is ignored, since escaping is always minimal.
                 options.paths.push(args.take()?);
             }
         }
@@ -122,7 +123,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The matches of each path, and whether all of them are legacy paths. One bound holds for all together.
+/// Returns each path's matches, and whether all are legacy paths. The paths share one work budget.
 fn find_all<'d>(
     cx: &ReadContext<'_>,
     document: &'d Document<'_>,
@@ -134,7 +135,7 @@ fn find_all<'d>(
         let path = Path::parse(path)?;
         is_legacy &= path.is_legacy();
         let nodes = path.find_within(root, &mut work)?;
-        // All of them are kept until the reply is written.
+        // The matches stay in memory until the reply is written.
         work.spend(1 + 16 * nodes.len())?;
         found.push(nodes);
     }

@@ -1,4 +1,4 @@
-//! Commands that tell something about each match: its type, its length, its names, where a value stands in it.
+//! Commands that inspect each match: its type, length, keys, or the index of a value.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -10,16 +10,17 @@ use crate::values::json::{Document, Kind, Node, Path, parse};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
-/// The matches that a command is about, and its errors. Where it has no error, it answers null.
+/// The matches that an inspection command applies to, and its error messages. Where a message is
+/// `None`, the command replies null.
 #[derive(Clone, Copy, Default)]
 struct Asked {
-    /// The kind of the matches that it answers for; None for all.
+    /// The JSON type that the command applies to; `None` for all.
     kind: Option<Kind>,
-    /// It goes through its matches, and not only to them.
+    /// Whether the command reads the contents of its matches.
     reads_matches: bool,
-    /// With a JSONPath, for a key that does not exist.
+    /// Error for a missing key, with a JSONPath.
     no_key: Option<&'static str>,
-    /// With a legacy path: for such a key, for no match, and for a match of another kind.
+    /// Errors with a legacy path: missing key, no match, wrong type.
     legacy: [Option<&'static str>; 3],
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn type_of(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'
         w.array(1);
     }
     let path = match path_at(argv, 2) {
-        // A legacy path that makes no sense is one without a match.
+        // An invalid legacy path counts as having no match.
         Err(_) if Path::spells_legacy(&argv[2]) => return cx.document(&argv[1]).map(|_| w.null()),
         path => path?,
     };
@@ -134,7 +135,7 @@ pub(crate) fn memory(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     nodes.iter().try_for_each(|node| reply_len(node.range().len(), w))
 }
 
-/// JSON.ARRINDEX key path value [start [stop]]: before `stop`, and to the end if that is 0
+/// JSON.ARRINDEX key path value [start [stop]]: `stop` is exclusive, and 0 means the end
 pub(crate) fn arrindex(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (path, value, mut args) = (path_at(argv, 2)?, parse(&argv[3], None)?, Args::new(argv, 4));
     let mut bound = || if args.is_empty() { Ok(0) } else { args.int() };

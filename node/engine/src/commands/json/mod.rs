@@ -31,15 +31,15 @@ const NO_PATH: &str = "ERR Path does not exist";
 const NO_ARRAY: &str = "ERR Path does not exist or not an array";
 const NO_STRING: &str = "WRONGTYPE wrong type of path value - expected string";
 
-/// Bytes of all the values that one command goes through. Matches may lie within each other, and come many times.
+/// Maximum total size of the values that one command processes. Matches can be nested and repeated.
 const MATCHED_BYTES_MAX: usize = 4 * BYTES_MAX;
 
-/// The path that is argument `at`; without one, the legacy path of the root.
+/// Parses argument `at` as a path. Defaults to the legacy root path.
 fn path_at(argv: Argv<'_>, at: usize) -> Outcome<Path> {
     Path::parse(argv.get(at).unwrap_or(b"."))
 }
 
-/// The matches of a path for a reader: of a legacy path the first only.
+/// Returns a path's matches for a read: only the first for a legacy path.
 fn find<'d>(
     cx: &ReadContext<'_>,
     document: &'d Document<'_>,
@@ -51,7 +51,7 @@ fn find<'d>(
     Ok(nodes)
 }
 
-/// Bytes of these values; an error if they are more than a command may go through.
+/// Returns the total size of `nodes`, or an error if it exceeds the per-command limit.
 fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
     match json::bytes_of(nodes) {
         bytes if bytes <= MATCHED_BYTES_MAX as u64 => Ok(bytes),
@@ -59,14 +59,14 @@ fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> Outcome<u64> {
     }
 }
 
-/// The matches that lie within no other, each once.
+/// Removes duplicate matches and those nested in another match.
 fn outermost(mut nodes: Vec<Node<'_>>) -> Vec<Node<'_>> {
     nodes.sort_unstable_by_key(Node::place);
     nodes.dedup_by(|later, earlier| later.place() < earlier.range().end);
     nodes
 }
 
-/// Makes the edits that `plan` wants for the matches of a path, in a document that must exist.
+/// Applies the edits that `plan` produces for a path's matches. The document must exist.
 fn edit<'v>(
     cx: &mut WriteContext<'_>,
     key: &[u8],
@@ -82,7 +82,8 @@ fn edit<'v>(
     .map(drop)
 }
 
-/// Answers with what a write has made of each match. `unmatched` is the error of a legacy path that has changed nothing.
+/// Replies with a write's result for each match. `unmatched` is the error for a legacy path without
+/// a result.
 fn reply_each<T>(
     w: &mut Writer<'_>,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Values as replies of their own types, in the place of JSON text.
+//! Encodes JSON values as native RESP types instead of JSON text.
 
 use cairn_protocol::resp::Writer;
 
@@ -17,7 +17,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// The format behind the word FORMAT. `text` is the command's name for the usual one.
+    /// Parses the argument of FORMAT. `text` is the command's name for the default format.
     pub(super) fn named(name: &[u8], text: &str) -> Outcome<Format> {
         let all = [(text, Format::Text), ("EXPAND1", Format::Expand1), ("EXPAND", Format::Expand)];
         let found = all.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));

@@ -1,4 +1,4 @@
-//! JSON.DEL and JSON.CLEAR. Both count their matches, but none that lies within another.
+//! JSON.DEL and JSON.CLEAR. Both count only the outermost matches.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
@@ -15,7 +15,7 @@ pub(crate) fn del(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         let Some(document) = document else { return Ok(None) };
         let (nodes, mut edits) =
             (outermost(path_at(argv, 2)?.find(document.root()?)?), Edits::default());
-        // RedisJSON keeps no document that has lost all that it held.
+        // RedisJSON deletes the key when the root becomes empty.
         let (root, outer) =
             (document.root()?, nodes.iter().filter(|node| node.depth() == 1).count());
         goes = nodes.iter().any(Node::is_root) || outer > 0 && outer == root.len();

@@ -24,7 +24,7 @@ pub(crate) fn nummultby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
 
 /// JSON.NUMPOWBY key path number
 pub(crate) fn numpowby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    // The library's power is the same on every machine.
+    // `libm::pow` gives the same result on every machine.
     compute(cx, argv, (|base, power| base.checked_pow(power.try_into().ok()?), libm::pow), w)
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn strappend(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Write
         Some(text) => (path_at(argv, 2)?, text),
         None => (Path::parse(b".")?, &argv[2]),
     };
-    // The value is wrong only if there is a string to append it to.
+    // An invalid value is an error only if there is a string to append it to.
     let (value, mut mistake) = match parse(text, None) {
         Ok(value) => (Some(value), None),
         Err(mistake) if str::from_utf8(text).is_err() => return Err(mistake),

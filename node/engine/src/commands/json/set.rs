@@ -1,4 +1,4 @@
-//! JSON.SET, JSON.MSET and JSON.MERGE: values in the place of others, or as new members.
+//! JSON.SET, JSON.MSET and JSON.MERGE: replace values or add members.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ use crate::values::json::{
 };
 
 const ONLY_AT_ROOT: &str = "ERR new objects must be created at the root";
-/// Times that JSON.MSET may go through a document of any length. More must not exceed [`MATCHED_BYTES_MAX`] together.
+/// Passes that JSON.MSET may make over a document of any size. Beyond this, their total is limited
+/// to [`MATCHED_BYTES_MAX`].
 const FREE_PASSES: usize = 16;
 
 /// The way in which a value is written.
@@ -92,7 +93,8 @@ fn plan_by_key<'a>(cx: &mut WriteContext<'_>, argv: Argv<'a>) -> Outcome<Vec<(Ke
     Ok(changes)
 }
 
-/// A path and a value of JSON.MSET. As in RedisJSON, a key must exist before the command if its path is not the root.
+/// Parses a path and value of JSON.MSET. As in RedisJSON, a non-root path requires that the key
+/// existed before the command.
 fn read_set(stored: Option<&Document<'_>>, path: &[u8], value: &[u8]) -> Outcome<(Path, Parsed)> {
     let path = match (Path::parse(path), stored) {
         (Ok(path), _) if path.is_root() => path,
@@ -102,8 +104,8 @@ fn read_set(stored: Option<&Document<'_>>, path: &[u8], value: &[u8]) -> Outcome
     Ok((path, parse(value, None)?))
 }
 
-/// The change by values that are set one after the other. Neighbouring paths that each name one place share a pass
-/// through the document. Any other path needs its own, since it may look at all that was set before.
+/// Plans a sequence of sets on one document. Consecutive static paths share one pass over it. Any
+/// other path needs its own pass, since it may depend on all earlier sets.
 fn plan_all(
     stored: Option<&Document<'_>>,
     sets: impl Iterator<Item = Outcome<(Path, Parsed)>>,
@@ -178,7 +180,7 @@ fn plan_one_by_one<'a>(
     Ok(changes)
 }
 
-/// Makes one change of an earlier one to the same key and a value that is set behind it.
+/// Folds another set into the `earlier` change to the same key.
 fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: Parsed) -> Outcome {
     let bytes = std::mem::replace(earlier, Change::Whole(Vec::new())).into_whole(stored)?;
     let change = plan(Some(&Document::of(&bytes)), path, value, Mode::Set)?;
@@ -186,7 +188,7 @@ fn plan_again(earlier: &mut Change, stored: &Document<'_>, path: &Path, value: P
     Ok(())
 }
 
-/// Takes `FORMAT JSON`, which says what is so anyway.
+/// Parses `FORMAT JSON`, which is the default.
 fn read_format(args: &mut Args<'_>) -> Outcome {
     if !args.keyword("FORMAT") {
         return Err(WireError::Syntax.into());
@@ -217,7 +219,7 @@ fn write(
     Ok(())
 }
 
-/// None where the condition does not hold, or the path has no place for the value.
+/// Returns `None` if NX or XX is not met, or there is no parent to add the value to.
 #[inline]
 fn plan(
     document: Option<&Document<'_>>,
@@ -245,7 +247,7 @@ fn plan(
         add(document, path, &value, &mut edits)?;
     }
     match edits.finish(document)? {
-        // A patch that changes nothing has been merged all the same.
+        // A patch that changes nothing still succeeds.
         None if mode == Mode::Merge && !nodes.is_empty() => Ok(Some(Change::nothing(document))),
         change => Ok(change),
     }

@@ -1,4 +1,5 @@
-//! Tests of the cases that the recorded replies do not show: bounds, room, long documents and long keys.
+//! Tests of cases that the recorded replies do not cover: limits, OOM, large documents and long
+//! keys.
 
 mod model;
 mod recorded;

@@ -1,5 +1,5 @@
-//! DUMP: a value as bytes, for RESTORE here or at any Redis since 7.0; a hash whose fields have deadlines for
-//! Redis since 7.4, and [a few streams](Target) for Redis since 8.8.
+//! DUMP. The payload can be restored here or on Redis 7.0 and later. Hashes with field TTLs need
+//! Redis 7.4, and [some streams](Target) need 8.8.
 
 use cairn_protocol::resp::{Argv, Writer};
 
@@ -9,7 +9,8 @@ use crate::values::dumped::Dumped;
 use crate::values::rdb::{Crc64, Target, payload};
 use crate::values::typed::Piece;
 
-/// A larger vector set goes without its graph, for which a transaction would wait too long.
+/// Larger vector sets are dumped without a graph, because building it would block a transaction too
+/// long.
 const LINKED_MAX: u64 = 10_000;
 
 /// DUMP key
@@ -30,7 +31,7 @@ pub(crate) fn dump(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
         }
         None => value.for_target(Target::Redis)?.0.ready()?,
     };
-    // The reply says first how long it is.
+    // First pass: compute the length for the bulk header.
     let mut bytes = 1;
     value.each_piece(&mut |piece| {
         bytes += match piece {
@@ -78,7 +79,7 @@ mod tests {
             let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
             reply[start..reply.len() - 10].to_vec()
         };
-        // The example of the documentation, by a newer version.
+        // The example in Redis's documentation, with a newer RDB version.
         assert_eq!(body(b"n"), b"\x00\xc0\x0a\x0a\x00");
         assert_eq!(body(b"s"), b"\x00\x03abc\x0a\x00");
         assert_eq!(body(b"l"), b"\x01\x02\x01a\x0212\x0a\x00");

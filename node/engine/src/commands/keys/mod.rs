@@ -1,4 +1,4 @@
-//! Commands on keys and databases, whatever the keys hold.
+//! Generic commands on keys and databases.
 
 mod dump;
 mod flush;
@@ -24,7 +24,7 @@ use crate::base::seed::mix;
 use crate::keyspace::census::Census;
 use crate::keyspace::{ReadContext, Touch, WriteContext};
 
-/// How often RANDOMKEY draws before it takes the first key that exists.
+/// Number of samples that RANDOMKEY tries before it falls back to the first live key.
 const DRAWS_MAX: u64 = 32;
 
 /// DEL key [key ...], and UNLINK: both leave large values to be freed later
@@ -48,7 +48,7 @@ pub(super) fn exists(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
 
 /// TOUCH key [key ...]
 pub(super) fn touch(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    // It is what a client with NO-TOUCH sends to touch all the same.
+    // TOUCH updates access metadata even under CLIENT NO-TOUCH.
     cx.touch = Touch::Use;
     count_existing(cx, argv, w, Touch::Use)
 }
@@ -86,7 +86,7 @@ pub(super) fn randomkey(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// A key drawn by the seed. `None` when every draw met a key whose deadline has passed.
+/// Picks a key using the seed. Returns `None` if no sample hit a live key.
 fn draw<'a>(cx: &ReadContext<'a>) -> Outcome<Option<Record<'a>>> {
     for attempt in 0..DRAWS_MAX {
         match cx.view.random(cx.db, mix(cx.seed.wrapping_add(attempt)))? {
@@ -109,7 +109,7 @@ fn first_existing(cx: &ReadContext<'_>) -> Outcome<Option<Vec<u8>>> {
     Ok(first)
 }
 
-/// DBSIZE: keys that exist. Redis counts expired ones until it comes upon them.
+/// DBSIZE: counts only live keys, whereas Redis counts expired keys until it reclaims them
 pub(super) fn dbsize(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let hidden = if cx.units.has_all() { 0 } else { cx.units.hidden_keys(&cx.view, cx.db) };
     let mut census = Census::of(&cx.view, cx.db, cx.now_ms);

@@ -1,4 +1,4 @@
-//! Giving keys other names and other databases.
+//! RENAME, MOVE, COPY and SWAPDB.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -32,7 +32,8 @@ pub(crate) fn renamenx(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     Ok(())
 }
 
-/// Moves a key that exists. Its name may grow, an index may take it in, and a branch may have had it for free.
+/// Moves an existing key, after checking the quota. A move can use more memory: the name may be
+/// longer, an index may cover it, or it may leave a branch that shared it.
 fn move_within_grace(cx: &mut WriteContext<'_>, from: &Key<'_>, db: Db, to: &Key<'_>) -> Outcome {
     if cx.store.view().may_have_block(db) {
         let may_be_indexed = !cx.store.is_empty(db.derived());
@@ -78,7 +79,7 @@ pub(crate) fn copy(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
         return Err(WireError::SameObject.into());
     }
     let cost = cx.find(&from, |record| {
-        // What hangs in trees below a collection is no value of its blob.
+        // The record's value length does not include a collection's trees.
         let in_trees = if record.value().is_tree() { record.bytes() } else { 0 };
         Ok(Store::cost(to.bytes.len(), record.value().len()).saturating_add(in_trees))
     })?;
@@ -117,7 +118,7 @@ fn copy_options(cx: &WriteContext<'_>, argv: Argv<'_>) -> Outcome<(Db, bool)> {
 
 /// SWAPDB index1 index2
 pub(crate) fn swapdb(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
-    // Both must be integers before either has to be a database.
+    // Check that both are integers before checking their range.
     for (text, refusal) in
         [(&argv[1], "ERR invalid first DB index"), (&argv[2], "ERR invalid second DB index")]
     {

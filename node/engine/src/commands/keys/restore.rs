@@ -1,4 +1,4 @@
-//! RESTORE: a key made of what DUMP answered, here or at any Redis up to 8.0.
+//! RESTORE: creates a key from a DUMP payload of Cairn or of Redis up to 8.0.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -62,8 +62,9 @@ pub(crate) fn restore(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     Ok(())
 }
 
-/// The content of a payload. Replicas of older builds refuse what Redis writes since 7.4; `all_know` that
-/// once the memory limit is filled, which all replicas agree on.
+/// Verifies a payload and returns its content. Older builds reject the formats of Redis 7.4 and
+/// later. `all_know` means that all replicas accept them, which holds once `_FILLLIMIT` is
+/// committed.
 fn open(given: &[u8], all_know: bool) -> Outcome<&[u8]> {
     let version_max = if all_know { fields::VERSION } else { payload::VERSION_MAX };
     let content = payload::open_up_to(given, version_max)
@@ -77,7 +78,7 @@ fn open(given: &[u8], all_know: bool) -> Outcome<&[u8]> {
 #[derive(Default)]
 struct Options {
     replace: bool,
-    /// The time is a moment, not a span.
+    /// ABSTTL: the time is a Unix timestamp.
     is_moment: bool,
     idle_seconds: Option<u64>,
     uses: Option<u8>,
@@ -112,7 +113,8 @@ impl Options {
             None => Err(WireError::NotInteger.into()),
             Some(0) => Ok(None),
             Some(..0) => Err(Failure::reply("ERR Invalid TTL value, must be >= 0")),
-            // Redis lets one wrap around that no clock will reach, and the key is gone at once.
+            // Overflow is an error here. In Redis the time wraps around and the key expires
+            // immediately.
             Some(_) => time.positive_deadline(ttl, now_ms, "restore").map(Some),
         }
     }
@@ -130,21 +132,21 @@ impl From<Refused> for Failure {
     }
 }
 
-/// What a payload holds, as far as it must be known before it is stored.
+/// The type and size of a payload's value, which are needed before it is stored.
 pub(crate) struct Survey {
     pub(crate) ty: Type,
-    /// Elements.
+    /// Number of elements.
     pub(crate) len: u64,
-    /// What they come to in a packed collection.
+    /// Size of the elements in a packed collection.
     packed_bytes: usize,
-    /// The bytes that the elements count as in a tree; for a string or a document, its length.
+    /// Accounted size of the elements in a tree; for a string or document, its length.
     bytes: u64,
     encoding: Encoding,
 }
 
 impl Survey {
-    /// Goes through all of a payload's content. It may unpack to many times its length: what is more than
-    /// there could ever be room for ends it.
+    /// Scans a payload's content. It may decompress to many times its length, so the scan fails as
+    /// soon as it exceeds the memory limit.
     pub(crate) fn of(content: &[u8], limits: &Limits, store: &Store) -> Outcome<Survey> {
         let most = match store.limit_bytes() {
             0 => u64::MAX,
@@ -205,7 +207,7 @@ impl Survey {
             }
             Part::Expiring(field, value, _) => {
                 let cost = Store::expiring_cost(field.len(), value.len() as u64);
-                // Such fields lie in trees.
+                // Fields with TTLs are always stored in trees.
                 self.packed_bytes = PACKED_BYTES_MAX + 1;
                 (Type::Hash, field, Some(value.len()), cost)
             }
@@ -276,7 +278,7 @@ impl Survey {
         self.ty != Type::String && self.packed_bytes > PACKED_BYTES_MAX
     }
 
-    /// What the key counts as.
+    /// Returns the key's accounted size.
     pub(crate) fn content_bytes(&self, key_len: usize) -> u64 {
         match (self.ty, self.is_tree()) {
             (Type::String, _) => Store::cost(key_len, self.bytes),
@@ -297,7 +299,8 @@ fn read(mut content: &[u8], each: &mut rdb::Each<'_, Failure>) -> Outcome {
     read_value(*kind, &mut content, each)
 }
 
-/// Makes the key what the payload holds, whatever it was. A member that comes twice leaves it as it was.
+/// Stores the payload's value at `key`, replacing any old one. Fails without a change if a member
+/// is duplicated.
 fn put(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -574,7 +577,7 @@ mod tests {
             ("c", "0", "FREQ 1 IDLETIME 1", "-ERR syntax error"),
             ("c", "0", "IDLETIME", "-ERR syntax error"),
             ("c", "0", "WHAT", "-ERR syntax error"),
-            // Too late: nothing is made, and what was there is gone.
+            // Already expired: no key is created, and an existing one is deleted.
             ("c", "1", "ABSTTL", "+OK"),
         ];
         for (key, ttl, options, wanted) in rows {
@@ -623,7 +626,7 @@ mod tests {
             assert_eq!(bench.run(&[b"RESTORE", b"k", b"0", payload, b"REPLACE"]), checksum);
         }
         bench.check(&[("GET k", "$1|v")]);
-        // The same members but for the last, which come once.
+        // The same payload without the duplicate.
         assert_eq!(
             bench.run(&[b"RESTORE", b"k", b"0", &sealed(&twice(2, b"\x01a")), b"REPLACE"]),
             b"+OK\r\n"
@@ -634,7 +637,7 @@ mod tests {
     #[test]
     fn unpacking_ends_where_there_could_be_no_room() {
         let mut bench = Bench::full_at(1 << 20);
-        // A megabyte of one byte, packed, a hundred times.
+        // A hundred compressed elements, each a megabyte of one repeated byte.
         let piece = 2 + 1 + (1 << 20) / 264 * 264;
         let mut element = vec![0x01, b'a', b'a', 0x00, b'a'];
         element.extend([0xe0, 0xff, 0x00].repeat((1 << 20) / 264));
@@ -665,7 +668,7 @@ mod tests {
         let (mut restored, mut refused) = (0, 0);
         for seed in 0..6000 {
             if seed % 100 == 0 {
-                // Nobody commits, so what was replaced takes room.
+                // Without checkpoints, replaced values are never freed.
                 bench = Bench::new();
             }
             let mut draws = Draws::new(seed);
@@ -679,11 +682,11 @@ mod tests {
             restored += 1;
             let dumped = bench.run(&[b"DUMP", &key]);
             if dumped == b"$-1\r\n" {
-                // A hash whose fields have all expired is no key any more.
+                // A hash whose fields have all expired does not exist.
                 assert!(fields::is_kind(payload[0]), "{}", payload.escape_ascii());
                 continue;
             }
-            // What came of it is a value like any other.
+            // The restored value must round-trip.
             let again = bulk(&dumped);
             assert_eq!(bench.run(&[b"RESTORE", b"again", b"0", &again, b"REPLACE"]), b"+OK\r\n");
         }

@@ -1,6 +1,6 @@
-//! Going through the names of a database.
+//! KEYS, SCAN and CLUSTERSCAN.
 //!
-//! KEYS takes as long as there are keys: it is meant to run on a pinned view, which holds no lock.
+//! KEYS is O(n), so it is meant to run on a pinned view, without a lock.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -43,7 +43,7 @@ pub(crate) fn scan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     Ok(())
 }
 
-/// Goes on from a cursor, within one slot if that is given: where to go on next, and the names.
+/// Scans one page from `cursor`, optionally within one slot. Returns the next cursor and the keys.
 fn step(
     cx: &mut ReadContext<'_>,
     cursor: u64,
@@ -52,7 +52,7 @@ fn step(
 ) -> Outcome<(u64, Gathered)> {
     cx.may_take(options.count.min(cx.view.len(cx.db)))?;
     let of_type = |name: &str| options.ty.is_none_or(|ty| ty.eq_ignore_ascii_case(name.as_bytes()));
-    // Where keys of other slots are in other shards, theirs come when it is their turn.
+    // The cursor must stop at the next slot that another shard owns.
     let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).unwrap_or(u16::MAX);
     let gap = if cx.db == Db(0) { cx.units.next_gap(slot) } else { None };
     if gap == Some(slot) {
@@ -79,7 +79,7 @@ fn step(
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 ///
-/// A cursor is `0-{tag}-place`: clients send it where keys of that tag are.
+/// A cursor has the form `0-{tag}-position`. Clients route it by its hash tag.
 pub(crate) fn clusterscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let (mut only, mut others) = (None, Vec::new());
     let mut args = Args::new(argv, 2);
@@ -89,14 +89,14 @@ pub(crate) fn clusterscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
             let slot = slot.and_then(SlotId::new);
             only = Some(slot.ok_or(Failure::reply("ERR Invalid or out of range slot"))?);
         } else {
-            // Each has a value, which may be any word.
+            // Every option takes a value, which could itself be "SLOT".
             others.push(args.take()?);
             others.extend(args.take().ok());
         }
     }
     let options = Options::of_scan(Args::new(Argv::from(&others[..]), 0))?;
     let (next, found) = match place_of(&argv[1])? {
-        // Nothing is known yet of where the client has to ask.
+        // The first call only returns a cursor that the client can route.
         None => (Some(cursor_at(u64::from(only.unwrap_or_default().get()), 0)), None),
         Some(cursor) => {
             let (next, found) = step(cx, cursor, &options, only)?;
@@ -124,7 +124,7 @@ fn slot_at(cursor: u64) -> SlotId {
     slot.and_then(SlotId::new).unwrap_or_default()
 }
 
-/// What a cursor of CLUSTERSCAN stands for; None for the one that begins.
+/// Parses a CLUSTERSCAN cursor. Returns `None` for the initial cursor.
 fn place_of(text: &[u8]) -> Outcome<Option<u64>> {
     if text == b"0" {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Which slots of database 0 a shard answers for.
+//! Reports the slots of database 0 that a shard owns.
 
 use cairn_protocol::resp::{Argv, Writer};
 use cairn_protocol::slot::SLOTS;
@@ -7,7 +7,7 @@ use crate::base::failure::Outcome;
 use crate::keyspace::ReadContext;
 use crate::keyspace::units::Holding;
 
-/// `_slots`: one string with the first and the last slot of each run, two bytes each.
+/// `_slots`: replies with a string of slot ranges, each a first and a last slot of two bytes.
 pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let own = cx.units.runs().filter(|(run, held)| *held == Holding::Own && run.first.db() == 0);
     let ends = own.flat_map(|(run, _)| [run.first.get(), run.last.get().min(SLOTS - 1)]);
@@ -15,7 +15,7 @@ pub(crate) fn slots(cx: &mut ReadContext<'_>, _: Argv<'_>, w: &mut Writer<'_>) -
     Ok(())
 }
 
-/// The first and the last slot of each run in a reply to `_slots`; None for any other reply.
+/// Parses the inclusive slot ranges of a `_slots` reply. Returns `None` for any other reply.
 pub fn slots_in(reply: &[u8]) -> Option<Vec<(u16, u16)>> {
     let line = reply.strip_prefix(b"$")?.iter().position(|&byte| byte == b'\n')?;
     let runs = reply.get(line + 2..)?.strip_suffix(b"\r\n")?.chunks_exact(4);

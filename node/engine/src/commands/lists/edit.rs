@@ -1,4 +1,4 @@
-//! Changing elements by place or by what they are.
+//! LSET, LINSERT, LREM and LTRIM.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
@@ -75,8 +75,8 @@ pub(crate) fn lrem(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// The places, in ascending order, of the first `count` elements that are `wanted`: the last when
-/// it is negative, all when it is 0.
+/// Returns the ascending indexes of the first `count` elements equal to `wanted`: the last ones if
+/// `count` is negative, all if it is 0.
 fn places_of(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,

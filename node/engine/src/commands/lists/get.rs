@@ -51,15 +51,15 @@ pub(crate) fn lrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     })
 }
 
-/// What LPOS looks for.
+/// The arguments of LPOS.
 struct Search<'a> {
     element: &'a [u8],
-    /// Matches to pass over.
+    /// Matches to skip.
     skip: u64,
     reverse: bool,
-    /// Matches to tell, 0 for all; `None` for one, told without an array.
+    /// Matches to return, 0 for all. `None` returns one, without an array.
     count: Option<u64>,
-    /// Elements to look at, 0 for all.
+    /// MAXLEN: elements to scan, 0 for all.
     look_at: u64,
 }
 

@@ -18,7 +18,7 @@ use cairn_protocol::number::parse_i64;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::list::End;
 
-/// LEFT or RIGHT.
+/// Parses LEFT or RIGHT.
 pub(crate) fn end(word: &[u8]) -> Outcome<End> {
     match word {
         _ if word.eq_ignore_ascii_case(b"left") => Ok(End::Left),
@@ -27,12 +27,11 @@ pub(crate) fn end(word: &[u8]) -> Outcome<End> {
     }
 }
 
-/// An integer.
 fn int(text: &[u8]) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| WireError::NotInteger.into())
 }
 
-/// A count that is at least `least`; anything else is answered with `refusal`.
+/// Parses a count of at least `least`, or fails with the error `refusal`.
 fn count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
     parse_i64(text)
         .and_then(|count| u64::try_from(count).ok())
@@ -40,8 +39,7 @@ fn count(text: &[u8], least: u64, refusal: &'static str) -> Outcome<u64> {
         .ok_or_else(|| Failure::reply(refusal))
 }
 
-/// The places from `start` to `stop`, both of which count from the end when they are negative;
-/// empty when there are none.
+/// Converts inclusive indexes to a possibly empty range. Negative indexes count from the end.
 fn range(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     let absolute = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
     let start = absolute(start).max(0) as u64;

@@ -1,4 +1,4 @@
-//! From one list to another, or around.
+//! Moving elements between lists, or rotating one list.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -93,7 +93,7 @@ fn transfer(
     (to, to_end): (&Key<'_>, End),
     elements: &[Vec<u8>],
 ) -> Outcome {
-    // Redis does not count an integer that comes out of a list.
+    // Redis does not count moved integers towards the listpack size.
     let texts = elements.iter().filter(|element| parse_i64(element).is_none());
     let (count, bytes) = (elements.len() as u64, texts.map(|text| text.len() as u64).sum());
     let (limit, cost) = (cx.limits.list(), cost_of(elements.iter().map(Vec::as_slice)));

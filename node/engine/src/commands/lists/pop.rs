@@ -1,4 +1,4 @@
-//! Taking from the ends.
+//! LPOP, RPOP and LMPOP.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::CommandId;
@@ -55,7 +55,7 @@ fn pop(
     }
 }
 
-/// Replies with up to `wanted` elements from an end inwards; says how many those are.
+/// Replies with up to `wanted` elements starting at `end`, and returns their number.
 fn reply_from_end(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -73,7 +73,7 @@ fn reply_from_end(
     })
 }
 
-/// How it is called that elements are taken from an end.
+/// Returns the keyspace event for a pop at `end`.
 pub(super) fn popped_at(end: End) -> Named {
     if end == End::Left { Named::LPOP } else { Named::RPOP }
 }
@@ -117,7 +117,8 @@ pub(crate) fn lmpop(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// What follows LEFT or RIGHT is wrong: a count that is, comes before a word that is.
+/// Reports invalid arguments after LEFT or RIGHT. An invalid count takes precedence over a syntax
+/// error.
 fn lmpop_misspelt(argv: Argv<'_>, where_at: usize) -> Outcome {
     if argv.get(where_at + 1).is_some_and(|word| word.eq_ignore_ascii_case(b"count"))
         && let Some(text) = argv.get(where_at + 2)

@@ -1,4 +1,4 @@
-//! Adding at the ends.
+//! LPUSH, RPUSH, LPUSHX and RPUSHX.
 
 use cairn_protocol::resp::{Argv, Writer};
 
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn encodings_are_those_of_redis() {
         let mut bench = Bench::new();
-        // 12 bytes each in a listpack of 7: 681 of them make 8179 bytes.
+        // 12 bytes each plus 7 of listpack overhead: 681 elements take 8179 bytes.
         for n in 0..681 {
             bench.run(&[b"RPUSH", b"l", format!("element{n:03}").as_bytes()]);
         }

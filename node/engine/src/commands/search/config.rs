@@ -1,4 +1,4 @@
-//! FT.CONFIG: clients ask for some settings when they start. They are bounds of this build, which nobody changes.
+//! FT.CONFIG, which some clients call at startup. The settings are fixed.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::number::parse_i64;
@@ -8,7 +8,8 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::search::request::RESULTS_MAX;
 
-/// Numbers by which RediSearch cuts replies short, or tunes its own work. Answers are whole here with any of them.
+/// RediSearch's numeric settings that truncate results or tune its internals. They are accepted and
+/// ignored: results are always complete.
 const HARMLESS: [&str; 11] = [
     "TIMEOUT",
     "MINPREFIX",

@@ -1,4 +1,4 @@
-//! Creating, changing and dropping indexes, and their other names.
+//! Creating, altering and dropping indexes and aliases.
 
 use cairn_protocol::Cause;
 use cairn_protocol::command::Args;
@@ -15,7 +15,7 @@ use crate::index::postings::DOCUMENT;
 use crate::keyspace::WriteContext;
 use crate::query::text::words::TextVersion;
 
-/// Keys that DD deletes at once.
+/// Maximum number of keys that one `FT.DROPINDEX ... DD` deletes.
 pub(crate) const DELETED_MAX: usize = 10_000;
 /// The longest name of an index or alias.
 const NAME_MAX: usize = 1000;
@@ -109,7 +109,7 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     args.expect_end()?;
     let view = cx.store.view();
     let (db, name) = (cx.db, catalogue::resolve(&view, cx.db, &argv[1])?);
-    // An index goes even if its definition cannot be read: nothing else helps then.
+    // An index with an unreadable definition must still be droppable: there is no other remedy.
     let tree = match cx.version >= FOURTH_ENGINE {
         true => catalogue::tree(&view, db, &name)?,
         false => catalogue::find(&view, db, &name)?.1,
@@ -134,7 +134,7 @@ pub(crate) fn drop_index(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     Ok(())
 }
 
-/// The keys that `FT.DROPINDEX index DD` deletes at once.
+/// Returns the next batch of keys for `FT.DROPINDEX index DD` to delete.
 pub(crate) fn keys_of_index(tree: &Tree<'_>) -> cairn_store::Result<Vec<Vec<u8>>> {
     let mut keys = Vec::new();
     tree.named_from(&[DOCUMENT], false, &mut |name, _| {

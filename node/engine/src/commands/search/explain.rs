@@ -1,4 +1,4 @@
-//! FT.EXPLAIN and FT.EXPLAINCLI: what a query is taken for. Whoever wonders why it finds nothing reads that here.
+//! FT.EXPLAIN and FT.EXPLAINCLI: show how a query is parsed.
 
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::{Argv, Writer};

@@ -1,4 +1,4 @@
-//! The commands that ask an index, where one shard has all its keys.
+//! Index queries for the case that one shard has all the keys.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Writer};
@@ -47,7 +47,7 @@ fn ask(command: CommandId, cx: &ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let (definition, body) = gather(cx, &request, &Question::default())?;
     let moment =
         Moment { budget: Budget::new(cx.hold == Hold::Lock), seed: cx.seed, elapsed_ms: 0.0 };
-    // Only a node keeps cursors. In a transaction or a script the first page has all rows.
+    // Cursors are kept by the server, so in a transaction or script the first page has all rows.
     if let Some(mut pages) = answer(&request, (&definition, vec![body]), moment, w)? {
         pages.write_all(w);
     }

@@ -1,4 +1,4 @@
-//! The commands about indexes.
+//! Search index commands (FT.*).
 
 mod config;
 mod define;

@@ -12,7 +12,7 @@ use crate::query::syntax::schema::Schema;
 use crate::query::text::synonyms::Synonyms;
 use crate::query::text::words::{MAX_WORD, normal_form};
 
-/// Every search copies the synonyms of its index.
+/// Size limit of an index's synonyms, which every search copies.
 const SYNONYMS_BYTES_MAX: usize = 512 << 10;
 
 /// FT.SYNUPDATE index group [SKIPINITIALSCAN] term [term ...]

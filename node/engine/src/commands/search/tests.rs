@@ -1,4 +1,4 @@
-//! The commands about indexes, as clients send them.
+//! Tests of the search commands.
 
 mod bounds;
 mod documents;
@@ -18,7 +18,7 @@ use cairn_protocol::resp::Proto;
 
 use crate::commands::test::Bench;
 
-/// Has indexes take in the keys that were there before.
+/// Backfills the indexes.
 pub(super) fn index_all(bench: &mut Bench) {
     while let Some(slice) = bench.engine.next_to_index() {
         let reply = bench.internal(|out| slice.encode(out));

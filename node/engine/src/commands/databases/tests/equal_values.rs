@@ -1,9 +1,10 @@
-//! DIFF goes by what a key holds, and not by how that came about.
+//! DIFF compares logical values, regardless of encoding and history.
 
 use super::{bench, made, say};
 
-/// Whether DIFF calls the key `k` changed. Both texts make it anew, by commands with `;` between them. `LONG` in them is
-/// a word for which a collection leaves its packed form, and `MANY` are 3,000 numbers.
+/// Returns whether DIFF reports `k` as changed. Both arguments are `;`-separated commands that
+/// create the key. `LONG` expands to a string too large for a packed collection, and `MANY` to
+/// 3,000 numbers.
 fn is_changed(before: &str, after: &str) -> bool {
     let many: Vec<String> = (0..3000).map(|number| number.to_string()).collect();
     let mut bench = bench();

@@ -33,7 +33,7 @@ fn a_name_goes_after_its_database_and_its_number_is_not_given_again() {
         assert!((0..3).all(|_| outlives_sweep(bench, VACANT_MS)), "{keeps:?}");
     }
     bench.check(&[("CAIRN.SNAPSHOT DROP all", "+OK")]);
-    // A node keeps it for a connection, which knows only the number.
+    // A node keeps the name alive for a connection that knows only the number.
     for _ in 0..3 {
         bench.internal(|out| NamesChange::Give(b"").encode(out, first.0));
         assert!(outlives_sweep(bench, VACANT_MS));

@@ -1,4 +1,4 @@
-//! A number names one snapshot or branch, and never another.
+//! Snapshot and branch numbers are never reused.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the commands on fields' deadlines answer, tell and leave.
+//! Tests of the replies, events and effects of the field TTL commands.
 
 use cairn_store::Db;
 
@@ -8,7 +8,7 @@ use crate::{PassedOver, encode_fill_limit, encode_memory};
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Has expired keys and fields reclaimed as the leader does; returns how many fields went.
+/// Reclaims expired keys and fields as the leader does. Returns the number of fields removed.
 fn reclaim(bench: &mut Bench, most: usize) -> u32 {
     let (now_ms, mut removed) = (bench.now_ms(), 0);
     loop {
@@ -130,7 +130,7 @@ fn a_hash_without_fields_is_no_key_whoever_comes() {
 
 #[test]
 fn conditions_compare_with_the_deadline_there_is() {
-    // Without a deadline, then with one of 100 seconds: what setting 50 and 200 replies.
+    // Replies to setting a TTL of 50 and 200 s: first without a TTL, then with one of 100 s.
     let rows: &[(&str, [&str; 4])] = &[
         ("", [":1", ":1", ":1", ":1"]),
         ("NX ", [":1", ":1", ":0", ":0"]),
@@ -364,7 +364,7 @@ fn events_are_those_of_redis() {
     assert_eq!(told(&bench), "hexpire hexpired del");
 }
 
-/// What is refused for lack of memory changes nothing; what only takes away never is.
+/// A command rejected with OOM changes nothing. Commands that only free memory are never rejected.
 #[test]
 fn a_full_store_gives_no_deadlines_and_takes_them_away() {
     let mut bench = Bench::new();
@@ -389,7 +389,7 @@ fn a_full_store_gives_no_deadlines_and_takes_them_away() {
     ]);
 }
 
-/// What Redis 7.4 dumped: {a: 70 times "v", b: "x"} and {a: "1", b: "x"}, where `a` expires in 2030.
+/// Redis 7.4 dumps of {a: 70 times "v", b: "x"} and {a: "1", b: "x"}, where `a` expires in 2030.
 const FROM_REDIS: [&str; 2] = [
     "1800b4c5dab8010000020001620178010161c3094046017676e039000176760c00cfec07cb326caa26",
     "1900b4c5dab80100001e1e00000006008161020101f400b4c5dab8010000098162028178020001ff0c008872b61dee49f947",
@@ -427,7 +427,7 @@ fn deadlines_are_dumped_and_restored_in_redis_s_forms() {
     }
 }
 
-/// The kind, the earliest deadline, and how many fields.
+/// Encodes the RDB type, the earliest expiry time and the field count.
 fn payload_head(fields: u8) -> [u8; 10] {
     let mut head = [0; 10];
     head[0] = 24;

@@ -1,4 +1,4 @@
-//! Random writes to short and long documents, against a tree of values that knows no bytes and no parts.
+//! Random writes to small and large documents, checked against a simple tree model.
 
 use cairn_protocol::seeds::seeds;
 use cairn_store::Db;
@@ -107,7 +107,7 @@ impl Model {
         }
     }
 
-    /// Some value within it; the steps there are appended to `path`.
+    /// Picks a random descendant, and appends its path to `path`.
     fn somewhere(&mut self, draws: &mut Draws, path: &mut String) -> &mut Model {
         let len = match self {
             Model::Array(elements) => elements.len(),
@@ -127,7 +127,7 @@ impl Model {
         child.somewhere(draws, path)
     }
 
-    /// Changes all values within it, the innermost first.
+    /// Applies `change` to all descendants, in post-order.
     fn everywhere(&mut self, change: &impl Fn(&mut Model)) {
         match self {
             Model::Array(elements) => elements.iter_mut().for_each(|inner| inner.with_all(change)),
@@ -219,7 +219,7 @@ fn change_one(model: &mut Model, draws: &mut Draws, bytes: u64) -> Vec<String> {
     [vec![command.to_owned(), path], rest].concat()
 }
 
-/// The same for values at all depths.
+/// Like `change_one`, for values at all depths.
 fn change_many(model: &mut Model, draws: &mut Draws) -> Vec<String> {
     let name = any_name(draws);
     let path = format!("$..{name}");

@@ -1,7 +1,7 @@
-//! RedisJSON's recorded replies, to the same commands in the same order.
+//! Replays recorded commands and compares the replies with RedisJSON's.
 //!
-//! The replies lie beside the repository, in `shared/json`; its README describes them. Where they are missing, the
-//! test is ignored.
+//! The recordings are next to the repository, in `shared/json`, whose README describes them. The
+//! test is ignored if they are missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::commands::test::Bench;
 use crate::recordings::{bytes, read, recorded};
 use crate::{Asks, At, ENGINE_VERSION, Rehearsal, Scripts, Watch, encode_exec};
 
-/// An engine, and what a connection adds to it: transactions and scripts.
+/// An engine plus a connection's transaction and script handling.
 struct Session<'s> {
     bench: Bench,
     scripts: &'s mut Scripts,
@@ -83,7 +83,7 @@ impl Session<'_> {
         read(&mut &self.bench.internal(|out| encode_exec(out, &body))[..])
     }
 
-    /// Rehearses a script, and applies what it has written.
+    /// Dry-runs a script, then applies its writes.
     fn script(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let argv = Argv::from(words);
         let asks = Asks {
@@ -109,7 +109,7 @@ impl Session<'_> {
     }
 }
 
-/// How much of a difference is overlooked.
+/// The differences that a comparison tolerates.
 #[derive(Clone, Copy, Default)]
 struct Leniency {
     /// The order of members, and of matches.
@@ -166,7 +166,7 @@ impl Leniency {
 struct Past {
     has_removed: bool,
     has_rounded: bool,
-    /// Why a document may differ from RedisJSON's by now.
+    /// The reason why a document may have diverged from RedisJSON's.
     parted: Option<&'static str>,
 }
 
@@ -202,7 +202,7 @@ impl Past {
         };
         let is_rounded = Leniency { digits: true, ..exact }.same(ours, theirs);
         let is_reordered = Leniency { order: true, digits: self.has_rounded }.same(ours, theirs)
-            // With some indents a text is no JSON.
+            // Some indents produce invalid JSON.
             || has("INDENT") && letters(&our_text) == letters(&their_text)
             // This legacy path takes the first member.
             || command.ends_with(r#","*"]"#);
@@ -273,6 +273,6 @@ fn replies_are_those_of_redisjson() {
     }
     println!("{counts:#?}");
     assert!(!counts.contains_key("unexplained"));
-    // A reason must not come to cover more than it does.
+    // Guards against an explanation hiding new differences.
     assert!(counts[SAME] >= 24_580);
 }

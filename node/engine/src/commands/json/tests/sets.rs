@@ -9,7 +9,7 @@ fn mset(sets: &[(String, String)]) -> Vec<&str> {
     std::iter::once("JSON.MSET").chain(triples).collect()
 }
 
-/// Before the switch each value is set by itself, so that engine is the judge.
+/// The legacy engine sets each value separately, so it serves as the oracle.
 #[test]
 #[ignore = "slow"]
 fn values_that_are_set_together_leave_what_they_would_one_by_one() {

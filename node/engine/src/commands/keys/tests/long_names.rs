@@ -1,4 +1,4 @@
-//! Keys, fields and members that do not fit in a block answer as short ones do.
+//! Keys, fields and members longer than a block behave like short ones.
 
 use crate::commands::test::Bench;
 use crate::{PassedOver, state_hash};
@@ -141,7 +141,7 @@ fn keys_whose_time_has_passed_are_named_to_be_reclaimed() {
     assert_eq!(lengths.iter().sum::<usize>() / 40_000, 2, "{lengths:?}");
 }
 
-/// What an older build refuses it refuses whole, and so must who applies the same entries.
+/// Older builds reject these commands entirely, so replicas that apply the same entries must too.
 #[test]
 fn none_are_taken_beside_older_builds() {
     let mut bench = Bench::beside_older_builds();

@@ -1,4 +1,4 @@
-//! Short requests that would take memory or time out of all proportion.
+//! Small requests that could use disproportionate memory or time.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::{encode_op, operations};
@@ -107,7 +107,7 @@ fn a_word_that_query_and_text_repeat_is_read_once() {
     }
 }
 
-/// A matcher that goes back to the last star takes four million steps for each of these tags.
+/// A backtracking matcher takes four million steps for each of these tags.
 // Promise: search.md#limits
 #[test]
 fn a_pattern_reads_each_tag_once() {
@@ -118,7 +118,7 @@ fn a_pattern_reads_each_tag_once() {
     }
     let query = format!("FT.SEARCH~i~@t:{{w'*{}7*'}}~LIMIT~0~0~DIALECT~2", "a?".repeat(1000));
     check(&mut bench, &[(&query, "*1|:19")]);
-    // One long tag is too much work while others wait for the shard.
+    // One long tag exceeds the work budget under the shard's lock.
     assert!(
         bench.defers(&format!("FT.SEARCH i @t:{{w'{}99*'}} LIMIT 0 0 DIALECT 2", "a".repeat(4000)))
     );

@@ -1,4 +1,4 @@
-//! An index that is being filled ends up whole, whatever happens to it and to its database meanwhile.
+//! An index backfill completes despite concurrent changes to the index or its database.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ fn next_slice(bench: &Bench) -> Option<Slice> {
     engine.next_to_index().or_else(|| due.into_iter().find_map(|db| engine.next_to_index_in(db)))
 }
 
-/// Does a leader's work until no index of any database waits.
+/// Backfills all indexes of all databases, as a leader would.
 pub(super) fn fill_all(bench: &mut Bench) {
     while let Some(slice) = next_slice(bench) {
         assert_eq!(bench.internal(|out| slice.encode(out)), b"+OK\r\n");
@@ -35,7 +35,7 @@ pub(super) fn wrong(bench: &Bench) -> Vec<String> {
     check_indexes(bench.engine.store()).expect("sound").wrong
 }
 
-/// An engine before the switch to the fourth, or after it, in a database with so many hashes.
+/// Creates an engine from before or after the upgrade to version 4, with `keys` hashes in `db`.
 pub(super) fn with_keys(is_switched: bool, db: Db, keys: u32) -> Bench {
     let mut bench = if is_switched { Bench::new() } else { Bench::before_the_switch() };
     bench.engine.begin_entry(3);
@@ -59,7 +59,7 @@ fn a_slice_that_was_chosen_before_a_change_leaves_no_key_out() {
         (&["CAIRN.DB BRANCH"], &["CAIRN.DB ADOPT BRANCH"]),
     ];
     for ((before, meanwhile), db) in cases.iter().flat_map(|it| [(it, Db(0)), (it, Db(42))]) {
-        // Entries from before the switch replay as they did, with the hole.
+        // Entries from before the upgrade replay unchanged, and still skip keys.
         for is_switched in [false, true] {
             let mut bench = with_keys(is_switched, db, 300);
             say(&mut bench, "FT.CREATE i SCHEMA t TAG");
@@ -165,7 +165,7 @@ fn the_check_finds_each_way_in_which_an_index_differs_from_its_keys() {
         assert!(found.iter().all(|it| it.contains(told) && it.contains(create)), "{found:#?}");
         assert!(found[1].contains("of the snapshot 's' of database 42"), "{found:#?}");
         assert!(found[5].contains("of the branch") && found[5].contains("'all'"), "{found:#?}");
-        // The advice helps.
+        // The suggested repair works.
         bench.check(&[("FT.DROPINDEX i", "+OK"), (create, "+OK")]);
         fill_all(&mut bench);
         assert_eq!(wrong(&bench).len(), 5);
@@ -201,7 +201,7 @@ const DATABASES: [Db; 7] = [
     Db(42).relative(17),
 ];
 
-/// Any command that may concern an index of the database.
+/// Generates a random command that may affect an index of the database.
 fn any(draws: &mut Draws, db: Db) -> String {
     let (key, other, n) = (draws.below(16), draws.below(16), draws.below(4));
     let (name, beside) = (["i", "j"][draws.below(2) as usize], db.relative(0).0);
@@ -240,7 +240,8 @@ fn any(draws: &mut Draws, db: Db) -> String {
     }
 }
 
-/// Executes commands on trial, with a pause in which the leader looks for work, and takes them back.
+/// Executes commands speculatively, pausing for the leader to pick backfill work, and rolls them
+/// back.
 fn try_out(bench: &mut Bench, db: Db, lines: &[String]) {
     bench.engine.begin_trial(true);
     for line in lines.iter().filter(|line| !line.starts_with("CAIRN.")) {
@@ -306,12 +307,12 @@ fn every_index_agrees_with_its_keys_whatever_happens_while_it_fills() {
     }
 }
 
-/// Hashes with so many tags each, and then an index that has each tag in fifty fields.
+/// Creates hashes with the given tag counts, then an index that has each tag in fifty fields.
 fn with_wide_index(db: Db, limit_bytes: u64, tags: &[u32]) -> Bench {
     let mut bench = with_keys(true, db, 0);
     set_limit(&mut bench, limit_bytes);
     for (n, tags) in tags.iter().enumerate() {
-        // Tags that share little keep their length when they are packed.
+        // Tags with little in common are not shortened by prefix compression.
         let tags: String = (0..*tags).map(|tag| format!(",{n:02}{tag:x<38}")).collect();
         assert_eq!(say(&mut bench, &format!("HSET k{n} t red{tags} n 1")), ":2");
     }
@@ -343,7 +344,7 @@ fn an_existing_key_that_outgrows_a_limit_is_left_out_and_named() {
     }
 }
 
-/// Each word moves, so all entries are made anew.
+/// Every word changes position, so all postings are rewritten.
 #[test]
 #[ignore = "slow"]
 fn a_large_document_stays_in_its_index_when_its_first_word_goes() {
@@ -378,7 +379,7 @@ fn an_index_waits_at_a_limit_and_goes_on_when_there_is_room() {
         let mut bench = with_wide_index(db, 1 << 20, &[100; 20]);
         assert!(bench.engine.waits_to_index(db));
         assert!(bench.engine.store().content_bytes() < 3 << 20);
-        // Entries set the pool's clock, and a leader tends each database that is due.
+        // Entries set the pool's clock, and the leader runs due database maintenance.
         let now_ms = bench.now_ms();
         bench.engine.store_mut().set_clock_ms(now_ms);
         bench.internal(|out| DatabaseChange::Tend.encode(out, db));

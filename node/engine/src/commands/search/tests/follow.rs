@@ -1,4 +1,4 @@
-//! Whatever happens to keys, a search finds what a look at all of them finds.
+//! After any sequence of writes, a search matches a full scan.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::values::members::Members;
 
 const WORDS: [&str; 6] = ["red", "green", "blue", "redder", "x", "late"];
 
-/// A question, and the same put to the fields of a key.
+/// A query, and the equivalent predicate on a key's fields.
 type Question = (String, Box<dyn Fn(&dyn Fn(&str) -> Option<String>) -> bool>);
 
 fn question(draws: &mut Draws) -> Question {
@@ -68,7 +68,7 @@ fn question(draws: &mut Draws) -> Question {
     }
 }
 
-/// Asks each database that has the index.
+/// Checks a random query in each database that has the index.
 fn check(bench: &mut Bench, draws: &mut Draws, what: &str) {
     let db = bench.db;
     for number in 0..2 {
@@ -158,7 +158,7 @@ fn a_search_finds_what_a_look_at_all_keys_finds() {
             let at = At { now_ms: bench.now_ms(), seed };
             match draws.below(24) {
                 0 => {
-                    // A script's commands, whose branch is given up.
+                    // A script's dry run, which is rolled back.
                     bench.engine.begin_trial(false);
                     let mut rehearsal = Rehearsal::new(at, ENGINE_VERSION);
                     let (argv, mut w) = (Argv::from(&argv[..]), Writer::suppressed());

@@ -1,4 +1,4 @@
-//! Indexes and their definitions while keys move between shards.
+//! Indexes and their definitions during key migration.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -26,7 +26,7 @@ fn change(shard: &mut Bench, change: UnitsChange, run: Run) {
     assert!(reply.starts_with(b":"), "{change:?}: {}", reply.escape_ascii());
 }
 
-/// Has a shard execute each step in a transaction that fills a run.
+/// Applies each migration step to the target shard, in an import transaction.
 struct Filling<'a>(&'a mut Bench, Run);
 
 impl Bodies for Filling<'_> {
@@ -74,7 +74,7 @@ fn synonyms_reach_all_shards_and_no_index_is_made_anew() {
 // Promise: databases.md#in-a-cluster
 #[test]
 fn an_index_that_only_a_snapshot_has_arrives_with_its_documents() {
-    // Entries from before the switch replay as they did, without them.
+    // Entries from before the upgrade replay unchanged, without the documents.
     for (db, is_switched) in [(Db(42), false), (Db(42), true), (Db(3), true)] {
         let (mut here, mut there) = (with_keys(is_switched, db, 0), without_keys(is_switched, db));
         for line in
@@ -102,7 +102,7 @@ fn a_database_that_has_yet_to_arrive_has_no_definitions_for_clients() {
     }
 }
 
-/// A run on its way from the first shard, as a leader moves it.
+/// The state of a slot range's migration from the first shard.
 struct Move {
     run: Run,
     to: usize,
@@ -111,7 +111,7 @@ struct Move {
     told: Option<Definitions>,
 }
 
-/// Shards, and the moves that are left.
+/// Shards and pending migrations.
 struct Cluster {
     shards: [Bench; 3],
     moves: VecDeque<Move>,
@@ -127,7 +127,7 @@ impl Cluster {
         Cluster { shards: [Bench::new(), others(), others()], moves: moves.collect() }
     }
 
-    /// Takes the next step of a move. A leader that `is_new` knows nothing of the copies so far.
+    /// Runs the next migration step. With `is_new`, a new leader has lost the progress of the copy.
     fn move_on(&mut self, is_new: bool) {
         let Some(it) = self.moves.front_mut() else { return };
         let [from, to] = self.shards.get_disjoint_mut([0, it.to]).expect("two shards");
@@ -157,7 +157,7 @@ impl Cluster {
         }
     }
 
-    /// The reply of the shard that has a command's keys, unless they are on their way.
+    /// Returns the reply of the shard that owns the command's keys, or `None` during a handoff.
     fn say(&mut self, db: Db, line: &str) -> Option<String> {
         self.shards.iter_mut().find_map(|shard| {
             shard.db = db;
@@ -165,7 +165,7 @@ impl Cluster {
         })
     }
 
-    /// What a name stands for in each shard that has keys of a database.
+    /// Resolves an index name on each shard that has keys of `db`.
     fn meanings(&mut self, db: Db, name: &str) -> Vec<Option<(Vec<u8>, Vec<u8>)>> {
         let holds = |shard: &&Bench| {
             let question = Survey::question(name.as_bytes());
@@ -189,7 +189,7 @@ fn survey(shard: &Bench, db: Db, question: &[Vec<u8>]) -> Vec<u8> {
     reply
 }
 
-/// A client's change of a definition, of which one message arrives at a time.
+/// A client's change to an index definition, delivered one message at a time.
 struct Client {
     db: Db,
     line: String,
@@ -206,7 +206,7 @@ impl Client {
         Client { db, line, change, replies: Vec::new(), orders: Vec::new() }
     }
 
-    /// The reply, once there is one.
+    /// Delivers one message. Returns the reply when the change is complete.
     fn step(&mut self, cluster: &mut Cluster, draws: &mut Draws) -> Option<String> {
         let text = |reply: Vec<u8>| String::from_utf8_lossy(&reply).trim_end().to_owned();
         if let Some(order) = self.orders.pop() {

@@ -1,4 +1,4 @@
-//! The rules of FT.CREATE, synonyms, and forms that only some clients send.
+//! FT.CREATE options, synonyms, and syntax that only some clients use.
 
 use super::filling::wrong;
 use super::{check, found, index_all, run};
