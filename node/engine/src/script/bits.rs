@@ -50,7 +50,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
 
 /// The lower 32 bits of a number, rounded to the nearest integer.
 fn argument(call: &Call<'_>, n: usize) -> mlua::Result<u32> {
-    // Adding 2^52 + 2^51 moves them to where they can be read off.
+    // Adding 2^52 + 2^51 moves the integer part into the low bits of the mantissa.
     const MAGIC: f64 = 6_755_399_441_055_744.0;
     let number = number(call.lua, call.get(n)).ok_or_else(|| call.expected(n, "number"))?;
     Ok((number + MAGIC).to_bits() as u32)

@@ -1,4 +1,4 @@
-//! What our functions and the machine that runs a script know in common.
+//! State shared by the interpreter and the native functions.
 
 use std::collections::BTreeMap;
 
@@ -12,45 +12,45 @@ use super::json::Settings;
 use super::random::Random;
 use super::thrown::Thrown;
 
-/// To go through so many bytes at once takes as long as thousands of instructions.
+/// Processing this many bytes takes as long as thousands of instructions.
 pub(super) const NOTICED_BYTES: usize = 64 << 10;
 
-/// Shared by a machine and the functions in its Lua state. Its lock is never held while Lua runs.
+/// Shared by an interpreter and its native functions. The lock is never held while Lua runs.
 pub(super) struct Context {
     state: Mutex<State>,
-    /// What the Lua state may take, and so what one of our functions may gather outside of it.
+    /// Memory limit of the Lua state. It also bounds the buffers of native functions.
     pub(super) memory_limit_bytes: usize,
 }
 
 struct State {
-    /// Why the script is being ended.
+    /// The reason why the script is being aborted.
     ending: Option<String>,
     panicked: bool,
     failure: Option<Failure>,
-    /// What runs is the code of a library, not a script or a function.
+    /// Whether a library's top-level code is running.
     is_loading: bool,
-    /// What the library that is being loaded has registered.
+    /// The functions registered by the library being loaded.
     registered: Vec<Registered>,
     proto: Proto,
     random: Random,
-    /// The user whose scripts run; empty for all who may do everything.
+    /// The current user; empty for unrestricted users.
     user: Vec<u8>,
     /// The generators of users whose scripts have set a seed.
     seeded: BTreeMap<Vec<u8>, Random>,
-    /// The settings of users whose scripts have changed those of `cjson`.
+    /// The `cjson` settings of users whose scripts have changed them.
     json: BTreeMap<Vec<u8>, Settings>,
 }
 
-/// What nobody caught, as the error handler found it.
+/// An uncaught error, recorded by the error handler.
 #[derive(Debug, Default)]
 pub(super) struct Failure {
-    /// Code first.
+    /// The message, starting with its error code.
     pub(super) text: Vec<u8>,
     /// Source and line.
     pub(super) at: Option<String>,
 }
 
-/// A function of a library, and what Lua calls for it.
+/// A library function and its Lua callback.
 #[derive(Clone)]
 pub(super) struct Registered {
     pub(super) function: super::Function,
@@ -74,7 +74,7 @@ impl Context {
         Context { state: Mutex::new(state), memory_limit_bytes }
     }
 
-    /// A script starts, or the code of a library.
+    /// Resets the per-run state before a script or library runs.
     pub(super) fn begin(&self, is_loading: bool) {
         let mut state = self.state.lock();
         state.ending = None;
@@ -83,17 +83,17 @@ impl Context {
         state.proto = Proto::Resp2;
     }
 
-    /// Has the host say whether the script may go on.
+    /// Asks the host whether the script may continue.
     pub(super) fn check(&self) -> mlua::Result<()> {
         host::ask(|host| host.check())?.map_err(|why| self.end(why))
     }
 
-    /// As [`check`](Self::check), when `bytes` were gone through at once.
+    /// Calls [`check`](Self::check) if processing `bytes` takes significant time.
     pub(super) fn spent(&self, bytes: usize) -> mlua::Result<()> {
         if bytes < NOTICED_BYTES { Ok(()) } else { self.check() }
     }
 
-    /// An error when `bytes` are more than the script may have, wherever they lie.
+    /// Fails if `bytes`, allocated inside or outside Lua, exceed the memory limit.
     pub(super) fn room_for(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.memory_limit_bytes {
             return Err(Thrown::Text(b"not enough memory".to_vec()).into());
@@ -101,25 +101,24 @@ impl Context {
         Ok(())
     }
 
-    /// Ends the script: nothing catches the error.
+    /// Returns an uncatchable error that aborts the script.
     pub(super) fn end(&self, why: String) -> mlua::Error {
         self.state.lock().ending = Some(why);
         Thrown::End.into()
     }
 
-    /// Why the script was ended, if it was.
+    /// Returns the reason if the script was aborted.
     pub(super) fn ending(&self) -> Option<String> {
         self.state.lock().ending.clone()
     }
 
-    /// One of our functions panicked.
+    /// Records a panic in a native function.
     pub(super) fn panicked(&self) {
         let mut state = self.state.lock();
         state.panicked = true;
         state.ending = Some("ERR The script met an error of the server and was ended".to_owned());
     }
 
-    /// Whether any did.
     pub(super) fn has_panicked(&self) -> bool {
         self.state.lock().panicked
     }
@@ -137,7 +136,7 @@ impl Context {
         self.state.lock().is_loading
     }
 
-    /// Takes a function of the library that is being loaded; false when it has one of that name.
+    /// Registers a function of the library being loaded. Returns `false` if the name is taken.
     pub(super) fn register(&self, registered: Registered) -> bool {
         let mut state = self.state.lock();
         let name = &registered.function.name;
@@ -148,17 +147,17 @@ impl Context {
         true
     }
 
-    /// The bytes that the names and descriptions of these functions take outside of Lua.
+    /// Returns the memory that the registered functions use outside Lua.
     pub(super) fn registered_bytes(&self) -> usize {
         self.state.lock().registered.iter().map(|it| it.function.heap_bytes()).sum()
     }
 
-    /// What was registered since this was asked last.
+    /// Takes the functions registered since the last call.
     pub(super) fn take_registered(&self) -> Vec<Registered> {
         std::mem::take(&mut self.state.lock().registered)
     }
 
-    /// The protocol that `redis.setresp` chose: in which commands answer the script.
+    /// Returns the protocol of command replies, as set by `redis.setresp`.
     pub(super) fn proto(&self) -> Proto {
         self.state.lock().proto
     }
@@ -191,8 +190,8 @@ impl Context {
         user.clone_into(&mut self.state.lock().user);
     }
 
-    /// Does `f` without Lua's memory limit, which costs more than what `f` does, if the state is far
-    /// enough from it: `f` may take `bytes`.
+    /// Runs `f`, which allocates at most `bytes`. Lifts Lua's memory limit meanwhile if there is
+    /// enough headroom, because enforcing it costs more than `f` itself.
     pub(super) fn unlimited<R>(
         &self,
         lua: &Lua,

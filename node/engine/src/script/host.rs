@@ -1,6 +1,7 @@
-//! The way from a running script to its host: `redis.call`, and the questions of our other functions.
+//! Calls from a running script to its host, such as `redis.call`.
 //!
-//! Lua's functions are made once and outlive every host. So a run lends its host to the thread, where they find it.
+//! Native functions are created once and outlive every host, so each run puts its host in a scoped
+//! thread-local.
 
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::Argv;
@@ -25,7 +26,7 @@ pub(super) struct Buffers {
 }
 
 impl Buffers {
-    /// Gives back what a long command has made them grow by.
+    /// Shrinks the buffers after a large command.
     pub(super) fn trim(&mut self) {
         for buffer in [&mut self.arguments.bytes, &mut self.reply] {
             buffer.clear();
@@ -34,7 +35,7 @@ impl Buffers {
     }
 }
 
-/// The host and the buffers that a run lends to its thread.
+/// The host and buffers of the current run.
 struct Lent<'a>(&'a mut dyn Host, &'a mut Buffers);
 
 impl<'a> ReborrowMut<'a> for Lent<'_> {
@@ -47,7 +48,7 @@ impl<'a> ReborrowMut<'a> for Lent<'_> {
 
 scoped_thread_local!(static mut LENT: for<'a> Lent<'a>);
 
-/// Does `run` while scripts reach `host`.
+/// Calls `run` with `host` as the thread's current host.
 pub(super) fn lend<R>(host: &mut dyn Host, buffers: &mut Buffers, run: impl FnOnce() -> R) -> R {
     LENT.set(Lent(host, buffers), run)
 }
@@ -57,7 +58,7 @@ pub(super) fn is_lent() -> bool {
     LENT.is_set()
 }
 
-/// Asks the host of the script that runs. Lua must not run meanwhile.
+/// Calls `question` with the current host. It must not re-enter Lua.
 pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<R> {
     match LENT.is_set() {
         true => Ok(LENT.with(|Lent(host, _)| question(host))),
@@ -65,7 +66,7 @@ pub(super) fn ask<R>(question: impl FnOnce(&mut dyn Host) -> R) -> mlua::Result<
     }
 }
 
-/// `redis.call` and, unless errors are to be raised, `redis.pcall`.
+/// Implements `redis.call` if `raise` is set, and `redis.pcall` otherwise.
 pub(super) fn command(call: &Call<'_>, raise: bool) -> mlua::Result<Value> {
     let Call { lua, context, args } = call;
     LENT.with(|Lent(host, Buffers { arguments, reply })| {

@@ -1,4 +1,4 @@
-//! Libraries of functions: what `redis.register_function` takes, and what becomes of it.
+//! Function libraries: `redis.register_function`.
 
 use mlua::{Function as LuaFunction, Table, Value};
 
@@ -10,7 +10,7 @@ use super::{Flags, Function, shebang};
 /// `redis.register_function`, with a table of named arguments or with name and callback.
 pub(super) fn register(call: &Call<'_>) -> mlua::Result<()> {
     if !call.context.is_loading() {
-        // A function of the library has kept the table `redis` that its code was given.
+        // A library function kept a reference to the load-time `redis` table.
         return Err(refuse("redis.register_function can only be called on FUNCTION LOAD command"));
     }
     let registered = match call.args.len() {
@@ -120,7 +120,7 @@ fn read_flags(call: &Call<'_>, names: &Table) -> mlua::Result<Flags> {
     Ok(flags)
 }
 
-/// A string, or a number as one.
+/// Coerces a string or number to bytes.
 fn text(call: &Call<'_>, value: &Value) -> mlua::Result<Option<Vec<u8>>> {
     Ok(call.lua.coerce_string(value.clone())?.map(|text| text.as_bytes().to_vec()))
 }

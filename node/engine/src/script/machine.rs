@@ -1,4 +1,4 @@
-//! A Lua state, and how a script is run in it.
+//! The Lua interpreter, which compiles, caches and runs scripts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,28 +19,28 @@ use super::sandbox::{Sandbox, compile, message};
 use super::thrown::Thrown;
 use super::{Host, Library, Script, Sha, shebang};
 
-/// How often the host is asked whether a script may go on.
+/// How often a running script polls the host for cancellation.
 #[derive(Clone, Copy)]
 struct Pace {
-    /// Instructions between two looks at a script. The host is asked at one of [`LOOKS`].
+    /// Instructions between hook calls. One call in [`LOOKS`] polls the host.
     instructions: u32,
-    /// With so much memory in use one instruction may take long: joining two strings of megabytes is one.
+    /// Memory use above which a single instruction, such as a large concatenation, may be slow.
     heavy_bytes: usize,
-    /// Instructions between two questions then.
+    /// Instructions between polls above `heavy_bytes`.
     heavy_instructions: u32,
 }
 
 const USUAL: Pace = Pace { instructions: 1000, heavy_bytes: 4 << 20, heavy_instructions: 50 };
 const STRICT: Pace = Pace { instructions: 100, heavy_bytes: 1 << 20, heavy_instructions: 25 };
 const LOOKS: u32 = 8;
-/// Compiled scripts, and loaded libraries, that a machine keeps. More are compiled again.
+/// Maximum number of cached scripts and libraries. The cache is cleared when it is full.
 const KEPT: usize = 1024;
-/// More keys and arguments are handed to Lua in tables: its stack has room for some 8000.
+/// Above this count, keys and arguments are passed in tables. Lua's stack holds about 8000 values.
 const MOST_STRINGS: usize = 250;
 
-/// One Lua state, used again and again. Whatever a script does, the next finds it as new.
+/// A reusable Lua state that isolates each script from earlier ones.
 ///
-/// Scripts use up to a megabyte of the stack of the thread that runs them.
+/// Scripts use up to a megabyte of the calling thread's stack.
 pub struct Machine {
     lua: Lua,
     sandbox: Sandbox,
@@ -56,7 +56,7 @@ pub struct Machine {
     tidy_bytes: usize,
 }
 
-/// What is run: a script, or a function of a library with keys and arguments of its own.
+/// The code to run. A library function gets its keys and arguments as parameters.
 #[derive(Clone, Copy)]
 enum Callee<'a> {
     Script(&'a LuaFunction),
@@ -75,22 +75,22 @@ impl std::fmt::Debug for Machine {
 }
 
 impl Machine {
-    /// A machine whose state, scripts included, takes `memory_limit_bytes` at most; a few hundred
-    /// kilobytes are needed for it alone.
+    /// Creates an interpreter limited to `memory_limit_bytes`, including its scripts. An empty one
+    /// needs a few hundred kilobytes.
     ///
     /// # Panics
-    /// When there is no memory for the state.
+    /// If the state cannot be allocated.
     #[must_use]
     pub fn new(memory_limit_bytes: usize) -> Machine {
         Machine::build(memory_limit_bytes, USUAL).expect("an empty Lua state")
     }
 
-    /// The same for scripts with a time limit. Their host is asked more often.
+    /// Like `new`, but polls the host more often, for scripts with a time limit.
     pub(crate) fn strict(memory_limit_bytes: usize) -> Machine {
         Machine::build(memory_limit_bytes, STRICT).expect("an empty Lua state")
     }
 
-    /// Makes it as new.
+    /// Replaces the Lua state with a fresh one.
     pub(crate) fn reset(&mut self) {
         *self = Machine::build(self.memory_limit_bytes(), self.pace).expect("an empty Lua state");
     }
@@ -99,12 +99,13 @@ impl Machine {
         self.context.memory_limit_bytes
     }
 
-    /// Says whose scripts come next.
+    /// Sets the user for subsequent scripts.
     pub(crate) fn set_user(&self, user: &[u8]) {
         self.context.set_user(user);
     }
 
-    /// Collects garbage if there may be much, for a machine that may rest for long. Returns the bytes in use.
+    /// Collects garbage if there may be a lot, before the interpreter goes idle. Returns the bytes
+    /// in use.
     pub(crate) fn tidy(&mut self) -> usize {
         if self.lua.used_memory() > 2 * self.tidy_bytes + (256 << 10) {
             // An error leaves garbage for the next collection.
@@ -135,10 +136,10 @@ impl Machine {
         })
     }
 
-    /// Compiles a script and keeps it, as SCRIPT LOAD does.
+    /// Compiles and caches a script, for SCRIPT LOAD.
     ///
     /// # Errors
-    /// The text of the reply, code first.
+    /// The error reply, starting with its code.
     pub fn compile(&mut self, script: &Script<'_>) -> Result<(), String> {
         self.compiled(script).map(drop)
     }
@@ -158,7 +159,7 @@ impl Machine {
         Ok(function)
     }
 
-    /// Lets go of what is kept when there is much of it, or when memory is short for `bytes` of source.
+    /// Clears the cache if it is full, or if memory is too low to compile `bytes` of source.
     fn make_room(&mut self, bytes: usize) {
         // Compiled code takes several times its source.
         let short = self.lua.used_memory() + self.registered_bytes + 16 * bytes
@@ -172,7 +173,7 @@ impl Machine {
         }
     }
 
-    /// Runs a script, compiled now or before, and appends its reply in `proto`.
+    /// Runs a script, compiling it if needed, and appends its reply in `proto`.
     pub fn run(
         &mut self,
         host: &mut dyn Host,
@@ -193,10 +194,10 @@ impl Machine {
         self.recover(start, out);
     }
 
-    /// Runs a library's code, as FUNCTION LOAD does, and says what it registered.
+    /// Runs a library's code for FUNCTION LOAD, and returns the functions that it registered.
     ///
     /// # Errors
-    /// The text of the reply, code first.
+    /// The error reply, starting with its code.
     pub fn load_library(
         &mut self,
         host: &mut dyn Host,
@@ -242,8 +243,7 @@ impl Machine {
         Ok(registered)
     }
 
-    /// Calls a function of a library, which is loaded now or was before, and appends its reply in
-    /// `proto`.
+    /// Calls a library function, loading the library if needed, and appends its reply in `proto`.
     #[expect(clippy::too_many_arguments, reason = "what FCALL says, where it goes, and who helps")]
     pub fn call_function(
         &mut self,
@@ -270,7 +270,7 @@ impl Machine {
         self.recover(start, out);
     }
 
-    /// Does `f` while code that is compiled gets the globals of functions.
+    /// Runs `f` with the globals of library functions in effect for newly compiled code.
     fn in_library<R>(&self, f: impl FnOnce(&Machine) -> mlua::Result<R>) -> mlua::Result<R> {
         self.lua.set_globals(self.sandbox.function_env.clone())?;
         let result = f(self);
@@ -278,7 +278,7 @@ impl Machine {
         result
     }
 
-    /// Has `callee` run, and writes its reply, or the error that it ended with.
+    /// Runs `callee`, and writes its reply or error.
     #[expect(clippy::too_many_arguments, reason = "see `call_function`")]
     fn execute(
         &self,
@@ -299,7 +299,7 @@ impl Machine {
         });
         let Err(error) = ended else { return };
         out.truncate(start);
-        // What the error handler found, unless Lua could not call it.
+        // Use the error handler's record, unless Lua could not call the handler.
         if let Some(failure) = self.context.failure() {
             let mut text = failure.text;
             if let (Some(at), false) = (failure.at, matches!(callee, Callee::Library(_))) {
@@ -349,7 +349,7 @@ impl Machine {
         Replier { names, context, proto, out, start, unasked: 0 }.write(&value, 0)
     }
 
-    /// Keys and arguments, as the prelude's starters take them.
+    /// Converts keys and arguments for the prelude's entry points.
     fn given(&self, keys: Argv<'_>, args: Argv<'_>) -> mlua::Result<MultiValue> {
         let lua = &self.lua;
         let (bytes, count) = (keys.total_bytes() + args.total_bytes(), keys.len() + args.len());
@@ -367,7 +367,8 @@ impl Machine {
         })
     }
 
-    /// Gives back what a run has left: buffers, garbage, and after a panic the whole state.
+    /// Cleans up after a run: trims buffers, collects garbage, and rebuilds the state after a
+    /// panic.
     fn recover(&mut self, start: usize, out: &mut Vec<u8>) {
         if self.context.has_panicked() {
             out.truncate(start);
@@ -399,7 +400,7 @@ fn list(lua: &Lua, strings: Argv<'_>) -> mlua::Result<Table> {
     lua.create_sequence_from(strings.iter().map(LuaString::wrap))
 }
 
-/// Has the host asked now and then, whatever the script does. Coroutines inherit it.
+/// Installs the instruction hook that polls the host. Coroutines inherit it.
 fn watch(lua: &Lua, context: &Arc<Context>, pace: Pace, was_heavy: bool) -> mlua::Result<()> {
     let instructions = if was_heavy { pace.heavy_instructions } else { pace.instructions };
     let (context, looks) = (Arc::clone(context), AtomicU32::new(0));
@@ -411,7 +412,7 @@ fn watch(lua: &Lua, context: &Arc<Context>, pace: Pace, was_heavy: bool) -> mlua
         if heavy || looks.fetch_add(1, Ordering::Relaxed) % LOOKS == LOOKS - 1 {
             match host::is_lent() {
                 true => context.check()?,
-                // The compiler asks before there is a script.
+                // The compiler calls the hook before a host is set.
                 false => fuel::check().map_err(|_| Thrown::End)?,
             }
         }

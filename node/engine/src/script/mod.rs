@@ -1,12 +1,12 @@
-//! Lua: the environment of EVAL and FCALL, as Redis 7.2 has it.
+//! The Lua environment of EVAL and FCALL, compatible with Redis 7.2.
 //!
-//! A [`Machine`] is one Lua state. It computes, and asks a [`Host`] for all else: to execute a
-//! command, to say whether the script may go on, to log. It knows neither the data nor the log, and
-//! nothing here has to come out alike on two nodes.
+//! A [`Machine`] is one Lua state. It relies on a [`Host`] to execute commands, to decide whether a
+//! script may continue, and to log. It knows neither the data nor the log, and need not be
+//! deterministic across nodes.
 //!
-//! What a script can do to the machine is bounded: its memory by the limit it was made with, its time
-//! by the host, whom every loop asks, its depth by Lua and by the libraries. A script leaves nothing
-//! behind but its seed and the settings of `cjson`, and these only for scripts of the same user.
+//! A script's resources are bounded: memory by the interpreter's limit, time by the host, which
+//! every loop polls, and recursion depth by Lua and the libraries. Only the random seed and the
+//! `cjson` settings outlive a script, and only for the same user.
 
 mod bits;
 mod context;
@@ -40,23 +40,24 @@ pub use shebang::Flags;
 /// The stack that a thread needs to run scripts up to their nesting limits. Unoptimized frames are far larger.
 pub const STACK_BYTES: usize = if cfg!(unoptimized) { 32 << 20 } else { 2 << 20 };
 
-/// What a script may do beside computing.
+/// A script's interface to the server.
 pub trait Host {
     /// Executes a command as `redis.call` does, and appends its reply to `out`, encoded in `proto`;
     /// an error too, as `-ERR ...`. `argv` has at least one argument, and any bytes in each.
     fn call(&mut self, argv: Argv<'_>, proto: Proto, out: &mut Vec<u8>);
 
-    /// Asked every few thousand instructions, and as often by whatever else takes long.
+    /// Polled every few thousand instructions, and equally often by slow library functions.
     ///
     /// # Errors
-    /// The text of an error that ends the script, code first (`ERR Script killed by user with SCRIPT
-    /// KILL...`). Nothing in the script can catch it.
+    /// An error that aborts the script, starting with its code (`ERR Script killed by user with
+    /// SCRIPT KILL...`). The script cannot catch it.
     fn check(&mut self) -> Result<(), String>;
 
-    /// Takes what `redis.log` says, at one of its levels: 0 debug, 1 verbose, 2 notice, 3 warning.
+    /// Logs a `redis.log` message. Levels: 0 debug, 1 verbose, 2 notice, 3 warning.
     fn log(&mut self, level: i64, text: &[u8]);
 
-    /// Whether the user may execute a command (`redis.acl_check_cmd`); `None` when there is no such.
+    /// Returns whether the user may execute a command (`redis.acl_check_cmd`), or `None` if it is
+    /// unknown.
     fn permits(&mut self, argv: Argv<'_>) -> Option<bool>;
 }
 
@@ -65,7 +66,7 @@ pub trait Host {
 pub struct Sha([u8; 40]);
 
 impl Sha {
-    /// That of `body`.
+    /// Hashes `body`.
     #[must_use]
     pub fn of(body: &[u8]) -> Sha {
         let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, body);
@@ -77,20 +78,20 @@ impl Sha {
         Sha(text)
     }
 
-    /// What a client names, in either case; `None` unless it has 40 characters.
+    /// Parses a digest, ignoring case. Returns `None` unless it has 40 characters.
     #[must_use]
     pub fn named(text: &[u8]) -> Option<Sha> {
         Some(Sha(<[u8; 40]>::try_from(text).ok()?.map(|b| b.to_ascii_lowercase())))
     }
 
-    /// Its 40 characters.
+    /// Returns the 40 hex digits.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8; 40] {
         &self.0
     }
 }
 
-/// A script with its name. Machines keep what they compiled by the name alone.
+/// A script and its digest. Interpreters cache compiled scripts by digest alone.
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a> {
     /// [`Sha::of`] the body.
@@ -106,27 +107,27 @@ impl<'a> Script<'a> {
         Script { sha: Sha::of(body), body }
     }
 
-    /// What its first line says of it. Nothing is compiled.
+    /// Parses the flags in the shebang line, without compiling the script.
     ///
     /// # Errors
-    /// The text of the reply when the line is wrong, code first.
+    /// The error reply, starting with its code, if the line is invalid.
     pub fn flags(&self) -> Result<Flags, String> {
         shebang::of_script(self.body).map(|(flags, _)| flags)
     }
 }
 
-/// Whether the first line of a script says that it does not write.
+/// Returns whether a script's shebang has the `no-writes` flag.
 #[must_use]
 pub fn says_no_writes(body: &[u8]) -> bool {
     shebang::of_script(body).is_ok_and(|(flags, _)| flags.no_writes)
 }
 
-/// A library of functions, as FUNCTION LOAD finds it.
+/// A function library loaded by FUNCTION LOAD.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Library {
     /// From its first line, `#!lua name=...`.
     pub name: String,
-    /// What it registered, by name.
+    /// The registered functions, sorted by name.
     pub functions: Vec<Function>,
 }
 
@@ -135,14 +136,14 @@ pub struct Library {
 pub struct Function {
     /// Letters, digits and underscores.
     pub name: String,
-    /// What it was registered with.
+    /// The description given at registration.
     pub description: Option<Vec<u8>>,
-    /// What it was registered with.
+    /// The flags given at registration.
     pub flags: Flags,
 }
 
 impl Function {
-    /// About the bytes that it takes.
+    /// Returns the approximate memory use.
     pub(crate) fn heap_bytes(&self) -> usize {
         size_of::<Function>() + self.name.len() + self.description.as_ref().map_or(0, Vec::len)
     }

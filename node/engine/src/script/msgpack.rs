@@ -8,11 +8,11 @@ use super::context::Context;
 use super::native::{Call, double, native};
 use super::thrown::fail;
 
-/// Tables deeper than this are written as nil, as circles need an end.
+/// Tables deeper than this are written as nil, which breaks cycles.
 const MAX_WRITTEN_DEPTH: usize = 16;
-/// What is read may be deeper, but takes the stack.
+/// Depth limit for decoding, which bounds stack use.
 const MAX_READ_DEPTH: usize = 1000;
-/// As many values fit on Lua's stack.
+/// Number of values that fit on Lua's stack.
 const MAX_VALUES: usize = 7980;
 
 pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {
@@ -52,7 +52,7 @@ fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
 struct Packer<'a> {
     call: &'a Call<'a>,
     out: Vec<u8>,
-    /// Values that were written since the host was asked last.
+    /// Values written since the host was last polled.
     unasked: usize,
 }
 
@@ -82,7 +82,7 @@ impl Packer<'_> {
         self.call.context.room_for(self.out.len())
     }
 
-    /// A length in two bytes behind `short`, or in four behind the byte after it.
+    /// Writes the tag `short` and a 16-bit length, or the next tag and a 32-bit length.
     fn length(&mut self, short: u8, len: usize) {
         match u16::try_from(len) {
             Ok(len) => {
@@ -97,7 +97,7 @@ impl Packer<'_> {
     }
 
     fn number(&mut self, number: f64) {
-        // 2^63 is no i64, though Rust's conversion would bring it back.
+        // 2^63 does not fit an i64, but would round-trip through the saturating cast.
         let integer = number as i64;
         if integer as f64 == number && integer != i64::MAX {
             return self.integer(integer);
@@ -112,7 +112,7 @@ impl Packer<'_> {
         }
     }
 
-    /// In as few bytes as it goes.
+    /// Writes an integer in its shortest encoding.
     fn integer(&mut self, n: i64) {
         let bytes = n.to_be_bytes();
         let (kind, len) = match n {
@@ -131,7 +131,7 @@ impl Packer<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        // A list has every whole number from 1 to its length for a key, and nothing else.
+        // A table is an array if its keys are exactly 1..=n.
         let (mut entries, mut last, mut list) = (0_usize, 0_f64, true);
         table.for_each(|key: Value, _: bool| {
             entries += 1;
@@ -166,7 +166,8 @@ impl Packer<'_> {
     }
 }
 
-/// All values, or as many as `limit` says from an offset on, behind the offset of what is left.
+/// Unpacks all values. Given a `(limit, offset)`, returns the next offset followed by up to `limit`
+/// values.
 fn unpack(call: &Call<'_>, limit: Option<(i64, i64)>) -> mlua::Result<MultiValue> {
     let text = call.string(1)?;
     let text = text.as_bytes();
@@ -185,7 +186,7 @@ fn unpack(call: &Call<'_>, limit: Option<(i64, i64)>) -> mlua::Result<MultiValue
     let all = limit == 0 && offset == 0;
     let mut unpacker = Unpacker { lua: call.lua, context: call.context, rest, unasked: 0 };
     let mut values = MultiValue::new();
-    // An empty table takes a byte there, and some 80 in Lua.
+    // An empty table takes one byte in MessagePack, and about 80 in Lua.
     call.context.unlimited(call.lua, 80 * len + 1024, || {
         while !unpacker.rest.is_empty() && (all || values.len() < limit as usize) {
             if values.len() == MAX_VALUES {
@@ -208,7 +209,7 @@ struct Unpacker<'a> {
     lua: &'a Lua,
     context: &'a Context,
     rest: &'a [u8],
-    /// Values that were read since the host was asked last.
+    /// Values read since the host was last polled.
     unasked: usize,
 }
 
@@ -251,7 +252,7 @@ impl<'a> Unpacker<'a> {
             0xcc => Value::Integer(u8::from_be_bytes(self.array()?).into()),
             0xcd => Value::Integer(u16::from_be_bytes(self.array()?).into()),
             0xce => Value::Integer(u32::from_be_bytes(self.array()?).into()),
-            // Unsigned ones too are signed to lua-cmsgpack.
+            // lua-cmsgpack reads uint64 as signed.
             0xcf | 0xd3 => Value::Integer(i64::from_be_bytes(self.array()?)),
             0xd0 => Value::Integer(i8::from_be_bytes(self.array()?).into()),
             0xd1 => Value::Integer(i16::from_be_bytes(self.array()?).into()),

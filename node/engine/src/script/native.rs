@@ -1,4 +1,4 @@
-//! Functions of ours as Lua calls them: their arguments, and what they may spend.
+//! Native (Rust) functions called from Lua: argument access and panic handling.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 use super::context::Context;
 use super::thrown::{Thrown, bad_argument};
 
-/// A call of one of our functions.
+/// A call to a native function.
 pub(super) struct Call<'a> {
     pub(super) lua: &'a Lua,
     pub(super) context: &'a Context,
     pub(super) args: MultiValue,
 }
 
-/// `function` as a value of Lua's. Its panics end the script, and the machine is built anew.
+/// Wraps `function` as a Lua function. A panic aborts the script, and the interpreter is rebuilt.
 pub(super) fn native<R: IntoLuaMulti>(
     lua: &Lua,
     context: &Arc<Context>,
@@ -76,7 +76,7 @@ impl Call<'_> {
     }
 }
 
-/// The number that a value is, or reads as.
+/// Coerces a number or numeric string to a float.
 pub(super) fn number(lua: &Lua, value: &Value) -> Option<f64> {
     match value {
         Value::String(_) => lua.coerce_number(value.clone()).ok()?,
@@ -84,7 +84,8 @@ pub(super) fn number(lua: &Lua, value: &Value) -> Option<f64> {
     }
 }
 
-/// The number that a value is. Lua 5.1 has doubles alone; mlua hands over whole ones as integers.
+/// Returns a numeric value as a float. Lua 5.1 has only doubles, but mlua presents whole ones as
+/// integers.
 pub(super) fn double(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(integer) => Some(*integer as f64),
@@ -93,8 +94,8 @@ pub(super) fn double(value: &Value) -> Option<f64> {
     }
 }
 
-/// C's conversion on x86-64, which Redis's replies show: what has no such integer becomes the
-/// smallest.
+/// Converts like a C cast on x86-64, to match Redis's replies: NaN and out-of-range values become
+/// `i64::MIN`.
 pub(super) fn truncated(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     if (-END..END).contains(&number) { number as i64 } else { i64::MIN }

@@ -30,7 +30,7 @@ pub(super) fn push_general(out: &mut Vec<u8>, value: f64, digits: usize) {
     out.extend_from_slice(format!("e{sign}{:02}", exponent.abs()).as_bytes());
 }
 
-/// Without the zeros that end a fraction.
+/// Strips trailing zeros from a fraction.
 fn trimmed(text: &str) -> &str {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
 }

@@ -1,5 +1,5 @@
-//! `struct`: numbers and strings as C lays them out. The library of Roberto Ierusalimschy, whose
-//! formats `>`, `<`, `!n`, `b`, `h`, `l`, `T`, `in`, `f`, `d`, `cn`, `s` and `x` it has.
+//! `struct`: Roberto Ierusalimschy's library for packing C structs. Supports the formats `>`, `<`,
+//! `!n`, `b`, `h`, `l`, `T`, `in`, `f`, `d`, `cn`, `s` and `x`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::native::{Call, native, truncated};
 use super::thrown::fail;
 
 const MAX_INTEGER_BYTES: usize = 32;
-/// As many values fit on Lua's stack.
+/// Number of values that fit on Lua's stack.
 const MAX_VALUES: usize = 7980;
 
 pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {
@@ -21,7 +21,7 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
     Ok(library)
 }
 
-/// A format as it is read.
+/// A parser for a format string.
 struct Format<'a> {
     call: &'a Call<'a>,
     rest: &'a [u8],
@@ -29,7 +29,7 @@ struct Format<'a> {
     align: usize,
 }
 
-/// One option of a format, with the bytes that it takes and those that align it.
+/// One format option, with its size and alignment padding in bytes.
 struct Item {
     option: u8,
     size: usize,
@@ -57,7 +57,7 @@ impl<'a> Format<'a> {
             .ok_or_else(|| fail(self.call.lua, "integral size overflow"))
     }
 
-    /// The next option when `position` bytes are done with.
+    /// Parses the next option, aligned for byte offset `position`.
     fn next(&mut self, position: usize) -> mlua::Result<Option<Item>> {
         let Some((&option, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
@@ -109,7 +109,7 @@ impl<'a> Format<'a> {
         Ok(())
     }
 
-    /// Bytes, the lowest first, in this format's order.
+    /// Converts between little-endian and the format's byte order.
     fn ordered(&self, bytes: &mut [u8]) {
         if self.big_endian {
             bytes.reverse();
@@ -166,8 +166,8 @@ fn pack(call: &Call<'_>) -> mlua::Result<LuaString> {
     call.lua.create_string(out)
 }
 
-/// The eight bytes that stand for a number. One that is too large for them, or is none, becomes what it does where
-/// Redis runs on x86-64.
+/// Converts a number to 64 bits. NaN and out-of-range values give the same result as in Redis on
+/// x86-64.
 fn lowest_bits(number: f64) -> u64 {
     const END: f64 = 18_446_744_073_709_551_616.0;
     match number {
@@ -178,7 +178,7 @@ fn lowest_bits(number: f64) -> u64 {
     }
 }
 
-/// As `luaL_checknumber`, to which a missing argument of `pack` is nil.
+/// Like `luaL_checknumber`, but reports a missing argument of `pack` as nil.
 fn argument(call: &Call<'_>, n: usize) -> mlua::Result<f64> {
     if call.args.len() < n {
         return Err(call.bad(n, "number expected, got nil"));
@@ -193,7 +193,7 @@ fn unpack(call: &Call<'_>) -> mlua::Result<MultiValue> {
     if position == 0 {
         return Err(call.bad(3, "offset must be 1 or greater"));
     }
-    // A negative one is beyond all data, as it is to C without its sign.
+    // C casts a negative offset to unsigned, which is past the end of the data.
     let mut position = usize::try_from(position.saturating_sub(1)).unwrap_or(usize::MAX / 2);
     let too_short = || call.bad(2, "data string too short");
     let mut format = Format::new(call, &format);

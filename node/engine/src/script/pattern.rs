@@ -11,10 +11,10 @@ const STEPS: usize = 1 << 16;
 /// Stands for the end of a position capture, `()`.
 const POSITION: usize = usize::MAX;
 
-/// Why there is no result.
+/// An error during matching.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// What is wrong with the pattern, in Lua's words.
+    /// The pattern is invalid. The message is Lua's.
     Pattern(&'static str),
     /// The match was cancelled.
     Stopped(mlua::Error),
@@ -113,7 +113,8 @@ fn escape_contains(name: u8, byte: u8) -> bool {
     has != name.is_ascii_uppercase()
 }
 
-/// All that backtracking restores. Patterns have no alternation, so a retry overwrites the same capture spans.
+/// The state that backtracking restores. Patterns have no alternation, so a retry overwrites the
+/// same capture spans.
 #[derive(Clone, Copy, Default)]
 struct State<'a> {
     /// The unread part of the pattern.

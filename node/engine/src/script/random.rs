@@ -1,10 +1,10 @@
-//! `math.random`, which in Redis draws from a generator of its own, everywhere the same.
+//! `math.random`, with Redis's platform-independent generator.
 //!
-//! The sequence goes on from one script to the next, as it does since Redis 7.
+//! As in Redis 7 and later, the sequence continues across scripts.
 
 use super::native::Call;
 
-/// POSIX's `lrand48`: 48 bits, of which the upper 31 are given.
+/// POSIX `lrand48`: 48 bits of state, of which the upper 31 are returned.
 pub(super) struct Random(u64);
 
 impl Default for Random {

@@ -13,11 +13,11 @@ use super::library::register;
 use super::native::{Call, native, number, truncated};
 use super::thrown::Thrown;
 
-/// The version whose behaviour scripts find; INFO names the same.
+/// The Redis version reported to scripts and by INFO.
 pub const REDIS_VERSION: &str = "8.8.0";
 const REDIS_VERSION_NUM: i64 = 0x0008_0800;
 
-/// What FUNCTION LOAD lets a library use.
+/// Builds the `redis` table that a library sees during FUNCTION LOAD.
 pub(super) fn loading_library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     redis.raw_set("REDIS_VERSION", REDIS_VERSION)?;
@@ -61,8 +61,8 @@ pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> 
     Ok(redis)
 }
 
-/// An error that Lua code catches as a table, as Redis makes it of `message`: `-CODE text`, or text
-/// alone.
+/// Builds the `err` field of an error table, as Redis does. `message` is `-CODE text` or plain
+/// text.
 pub(super) fn error_text(message: &[u8]) -> Vec<u8> {
     let message = message.split(|&b| b == 0).next().unwrap_or_default();
     let (code, text) = match message.strip_prefix(b"-") {
@@ -82,7 +82,7 @@ pub(super) fn refuse(message: &str) -> mlua::Error {
     Thrown::Reply { text: error_text(message.as_bytes()), by_command: false }.into()
 }
 
-/// The arguments of a command, one after the other, and where each ends.
+/// A command's concatenated arguments and their end offsets.
 #[derive(Default)]
 pub(super) struct Arguments {
     pub(super) bytes: Vec<u8>,
@@ -90,7 +90,7 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    /// Takes strings and numbers; false at anything else.
+    /// Copies in string and number arguments. Any other type is an error.
     pub(super) fn fill(&mut self, args: &MultiValue, context: &Context) -> mlua::Result<()> {
         self.bytes.clear();
         self.ends.clear();
@@ -172,7 +172,7 @@ fn setresp(call: &Call<'_>) -> mlua::Result<()> {
     Ok(())
 }
 
-/// What a script writes is agreed on by all members whatever it says here.
+/// Only validates its argument: a script's writes are always replicated.
 fn set_repl(call: &Call<'_>) -> mlua::Result<()> {
     if call.args.len() != 1 {
         return Err(refuse("redis.set_repl() requires two arguments."));

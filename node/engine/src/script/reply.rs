@@ -1,4 +1,4 @@
-//! Replies into Lua's values and back, as Redis converts them.
+//! Converts between RESP replies and Lua values, as Redis does.
 
 use cairn_protocol::number::{parse_f64, parse_i64};
 use cairn_protocol::resp::{Proto, Writer};
@@ -8,10 +8,10 @@ use super::context::Context;
 use super::native::{double, truncated};
 use super::thrown::Thrown;
 
-/// Aggregates within each other, in either direction.
+/// Maximum nesting depth, in either direction.
 const MAX_DEPTH: usize = 512;
 
-/// The value that a command's reply is in Lua. `reply` is one whole reply, in either protocol.
+/// Converts one complete RESP2 or RESP3 reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
     let mut reader = Reader { lua, rest: reply };
     reader.value(0)
@@ -23,7 +23,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Takes a line without its end; none is left of a reply that is cut off.
+    /// Reads a line without its CRLF. Fails if the reply is truncated.
     fn line(&mut self) -> mlua::Result<&'a [u8]> {
         let end = self.rest.windows(2).position(|end| end == b"\r\n").ok_or_else(broken)?;
         let line = &self.rest[..end];
@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
         Ok(match kind {
             b':' => Value::Number(number()? as f64),
             b'$' => match number()? {
-                // A null: Lua's tables cannot have nil in them.
+                // Null becomes `false`, since Lua tables cannot hold nil.
                 -1 => Value::Boolean(false),
                 len => Value::String(lua.create_string(self.bulk(len)?)?),
             },
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
                 self.field("verbatim_string", Value::Table(verbatim))?
             }
             b'|' => {
-                // Scripts are not shown what a reply comes with.
+                // RESP3 attributes are hidden from scripts.
                 for _ in 0..number()? {
                     self.value(depth + 1)?;
                     self.value(depth + 1)?;
@@ -119,19 +119,19 @@ impl<'a> Reader<'a> {
         Ok(Value::Table(table))
     }
 
-    /// How many elements to make room for: no more than can follow.
+    /// Caps a preallocation at the number of elements that the remaining input can hold.
     fn plausible(&self, len: i64) -> usize {
         usize::try_from(len).unwrap_or(0).min(self.rest.len() / 3)
     }
 }
 
-/// The host answered what is no reply.
+/// Returns the error for a malformed reply from the host.
 #[cold]
 fn broken() -> mlua::Error {
     super::redis::refuse("The reply of a command could not be read")
 }
 
-/// The names of the fields that make a table more than a list.
+/// The field names that give a table a reply type other than array.
 pub(super) struct Names {
     err: LuaString,
     ok: LuaString,
@@ -156,7 +156,7 @@ impl Names {
     }
 }
 
-/// Writes what a script returned as a reply to its client.
+/// Writes a script's return value as a RESP reply.
 pub(super) struct Replier<'a> {
     pub(super) names: &'a Names,
     pub(super) context: &'a Context,
@@ -165,7 +165,7 @@ pub(super) struct Replier<'a> {
     pub(super) out: &'a mut Vec<u8>,
     /// Where the reply starts.
     pub(super) start: usize,
-    /// Values that were written since the host was asked last.
+    /// Values written since the host was last polled.
     pub(super) unasked: usize,
 }
 
@@ -285,14 +285,14 @@ impl Replier<'_> {
     }
 }
 
-/// A line of any bytes; what would end it early becomes spaces.
+/// Writes a single-line reply, replacing CR and LF with spaces.
 pub(super) fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
     out.push(kind);
     out.extend(text.iter().map(one_line));
     out.extend_from_slice(b"\r\n");
 }
 
-/// Without the line feeds at its end.
+/// Strips trailing CR and LF.
 pub(super) fn without_end(text: &[u8]) -> &[u8] {
     let last = text.iter().rposition(|b| !matches!(b, b'\r' | b'\n'));
     &text[..last.map_or(0, |last| last + 1)]
@@ -302,7 +302,7 @@ fn one_line(byte: &u8) -> u8 {
     if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }
 }
 
-/// What C sees of a string.
+/// Truncates `bytes` at the first NUL.
 fn c_string(bytes: &[u8]) -> &[u8] {
     bytes.split(|&b| b == 0).next().unwrap_or_default()
 }

@@ -1,8 +1,8 @@
-//! The Lua state: what scripts find in it, and what they cannot change.
+//! The Lua sandbox: the globals that scripts see, all read-only.
 //!
-//! Redis has made its tables read-only inside Lua. Here the tables that scripts hold are empty ones
-//! that stand for the real: reading goes through, and writing meets an error. Lua's own functions that
-//! pass by metatables are replaced where that shows (`prelude.lua`).
+//! Redis patches Lua to make tables read-only. Here scripts get empty proxy tables, which forward
+//! reads and reject writes. `prelude.lua` replaces the built-ins that bypass metatables where the
+//! difference would be visible.
 
 use std::sync::Arc;
 
@@ -13,36 +13,36 @@ use super::native::{Call, native};
 use super::thrown::{Thrown, bad_argument, bare, fail, is_prelude};
 use super::{bits, json, msgpack, packing, random, redis, strings};
 
-/// The name of `prelude.lua` in messages and on Lua's stack. The prelude knows it too.
+/// The chunk name of `prelude.lua` in messages and stack frames. The prelude hard-codes it too.
 pub(super) const PRELUDE: &str = "[cairn]";
 
 const READONLY: &str = "Attempt to modify a readonly table";
 
-/// What is in the Lua state, for those outside of it.
+/// Handles into the sandboxed Lua state.
 pub(super) struct Sandbox {
-    /// `xpcall` as Lua has it.
+    /// Lua's original `xpcall`.
     pub(super) xpcall: Function,
-    /// Gathers what was thrown for the reply.
+    /// The error handler, which records the error for the reply.
     pub(super) handler: Function,
-    /// Start a script, and a function of a library (`prelude.lua`).
+    /// Entry points for scripts and library functions (`prelude.lua`).
     pub(super) start_script: Function,
     pub(super) start_function: Function,
-    /// What scripts have for their globals.
+    /// The global environment of scripts.
     pub(super) script_env: Table,
-    /// What functions have for theirs, which know no KEYS and ARGV.
+    /// The global environment of library functions, without KEYS and ARGV.
     pub(super) function_env: Table,
-    /// Its metatable's `__index` is one of the next two.
+    /// Its `__index` is `function_globals` or `loading_globals`.
     function_env_metatable: Table,
     function_globals: Table,
-    /// What a library's code sees while it is loaded.
+    /// The globals that a library sees while it is loaded.
     loading_globals: Table,
 }
 
-/// What the builder hands from step to step.
+/// State used while building the sandbox.
 struct Builder<'a> {
     lua: &'a Lua,
     context: &'a Arc<Context>,
-    /// From each table that scripts hold to the one behind it.
+    /// Maps each proxy to its real table.
     guarded: Table,
     readonly: Function,
     missing: Function,
@@ -64,7 +64,7 @@ impl Sandbox {
         Ok((lua, sandbox))
     }
 
-    /// Has what runs next see the globals of a library that is loaded, or those of its functions.
+    /// Switches between the load-time and call-time globals of libraries.
     pub(super) fn set_loading(&self, loading: bool) -> mlua::Result<()> {
         let globals = if loading { &self.loading_globals } else { &self.function_globals };
         self.function_env_metatable.raw_set("__index", globals)
@@ -121,7 +121,7 @@ impl Builder<'_> {
         ] {
             globals.raw_set(name, self.guard(library)?)?;
         }
-        // Methods of strings go to the real table; who asks for its owner gets what cannot be changed.
+        // String methods use the real table, but `getmetatable` returns a read-only proxy.
         if let Some(metatable) = lua.type_metatable::<LuaString>() {
             let shown = lua.create_table()?;
             shown.raw_set("__index", string_guard)?;
@@ -147,7 +147,7 @@ impl Builder<'_> {
         })
     }
 
-    /// What only the prelude calls.
+    /// Builds the native functions that only the prelude calls.
     fn natives(&self) -> mlua::Result<Table> {
         let natives = self.lua.create_table()?;
         natives.raw_set("readonly", &self.readonly)?;
@@ -177,7 +177,7 @@ impl Builder<'_> {
         table.raw_set(name, native(self.lua, self.context, function)?)
     }
 
-    /// An empty table that reads as `real` and cannot be written.
+    /// Creates a read-only proxy for `real`.
     fn guard(&self, real: &Table) -> mlua::Result<Table> {
         let metatable = self.lua.create_table()?;
         metatable.raw_set("__metatable", false)?;
@@ -193,7 +193,7 @@ impl Builder<'_> {
         Ok(guard)
     }
 
-    /// What a chunk has for its globals, where `globals` are; and its metatable.
+    /// Creates a read-only environment over `globals`. Returns it and its metatable.
     fn env(&self, globals: &Table) -> mlua::Result<(Table, Table)> {
         self.refuse_missing(globals)?;
         let shown = self.lua.create_table()?;
@@ -205,7 +205,7 @@ impl Builder<'_> {
         Ok((env, metatable))
     }
 
-    /// Reading what `table` does not have becomes an error.
+    /// Makes reading a missing key of `table` an error.
     fn refuse_missing(&self, table: &Table) -> mlua::Result<()> {
         let metatable = self.lua.create_table()?;
         metatable.raw_set("__index", &self.missing)?;
@@ -226,10 +226,10 @@ fn copy(from: &Table, to: &Table) -> mlua::Result<()> {
     from.for_each(|name: Value, value: Value| to.raw_set(name, value))
 }
 
-/// Compiles Lua source; `name` as Lua wants it, `@file` or `=name`.
+/// Compiles Lua source. `name` is a chunk name: `@file` or `=name`.
 ///
-/// The collector rests meanwhile: Lua 5.1's parser holds strings that it would not find
-/// (CVE-2025-49844). Binary code, which Lua does not check, is read as text, and so refused.
+/// The garbage collector is paused, because Lua 5.1's parser holds unanchored strings
+/// (CVE-2025-49844). Bytecode, which Lua does not verify, is parsed as text and thus rejected.
 pub(super) fn compile(lua: &Lua, source: &[u8], name: &str) -> mlua::Result<Function> {
     let text;
     let source = match source {
@@ -264,7 +264,7 @@ fn load_string(call: &Call<'_>) -> mlua::Result<MultiValue> {
     })
 }
 
-/// What Lua says of source that it cannot compile.
+/// Returns Lua's message for a compile error.
 pub(super) fn message(error: &mlua::Error) -> Vec<u8> {
     match error {
         mlua::Error::SyntaxError { message, .. } => message.clone().into_bytes(),
@@ -275,8 +275,7 @@ pub(super) fn message(error: &mlua::Error) -> Vec<u8> {
     }
 }
 
-/// `__newindex` of what scripts cannot change. Functions of Lua's that write have no place in their
-/// errors.
+/// `__newindex` of read-only tables. Errors raised through Lua's built-ins have no source location.
 fn readonly(call: &Call<'_>) -> mlua::Result<()> {
     if is_prelude(call.lua, 1) {
         return Err(Thrown::Text(READONLY.into()).into());
@@ -299,7 +298,7 @@ fn missing(call: &Call<'_>) -> mlua::Result<()> {
     Err(fail(call.lua, text))
 }
 
-/// `expected(n, kind, ...)`: argument `n` of those that follow is not of this kind.
+/// `expected(n, kind, ...)`: raises a type error for argument `n` of `...`.
 fn expected(call: &Call<'_>) -> mlua::Result<()> {
     let n = call.integer(1)? as usize;
     let kind = call.string(2)?.to_string_lossy();
@@ -307,7 +306,7 @@ fn expected(call: &Call<'_>) -> mlua::Result<()> {
     Err(bad_argument(call.lua, n, &format!("{kind} expected, got {got}")))
 }
 
-/// The value that a script catches in place of `value`, which Lua or one of our functions threw.
+/// Converts an error thrown by Lua or a native function to the value that a script catches.
 fn settle(call: &Call<'_>) -> mlua::Result<Value> {
     match call.get(1) {
         Value::Error(error) => Thrown::of(error).into_value(call.lua),
@@ -340,8 +339,8 @@ fn handle(call: &Call<'_>) -> mlua::Result<()> {
     Ok(())
 }
 
-/// Source and line of the function that threw, or of its caller if it is not written in Lua. What the
-/// prelude does counts as done by Lua itself.
+/// Returns the source and line of the function that threw, or of its caller if it is native.
+/// Prelude frames are skipped.
 fn thrown_at(lua: &Lua) -> Option<String> {
     let is_native = lua.inspect_stack(1, |function| function.source().what == "C")?;
     let mut level = if is_native { 2 } else { 1 };
@@ -349,14 +348,14 @@ fn thrown_at(lua: &Lua) -> Option<String> {
         level += 1;
     }
     let at = lua.inspect_stack(level, |function| {
-        // There is no line where a tail call has taken its caller's place.
+        // A frame replaced by a tail call has no line.
         let line = function.current_line()?;
         Some(format!("{}:{line}", function.source().source.unwrap_or_default()))
     });
     at.flatten()
 }
 
-/// `collectgarbage`. How the collector works is not for scripts to set: they would set it for the next.
+/// `collectgarbage`. Tuning options are ignored, since they would affect later scripts.
 fn collect_garbage(call: &Call<'_>) -> mlua::Result<Value> {
     let option =
         if call.get(1).is_nil() { "collect".to_owned() } else { call.string(1)?.to_string_lossy() };
@@ -372,7 +371,7 @@ fn collect_garbage(call: &Call<'_>) -> mlua::Result<Value> {
             Value::Boolean(call.lua.gc_step()?)
         }
         "stop" | "restart" => Value::Integer(0),
-        // What they are by default.
+        // Lua's defaults.
         "setpause" | "setstepmul" => Value::Integer(200),
         _ => return Err(call.bad(1, &format!("invalid option '{option}'"))),
     })

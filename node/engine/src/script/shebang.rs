@@ -2,11 +2,10 @@
 
 use cairn_protocol::resp::{Frames, Limits, RequestDecoder};
 
-/// What a script or function says of itself.
+/// The flags that a script or function declares.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags {
-    /// Whether it says anything: scripts without a first line `#!lua` do not, and are treated as
-    /// scripts were before Redis 7.
+    /// Whether flags were declared. Scripts without a `#!lua` line get pre-Redis 7 behaviour.
     pub declared: bool,
     /// It only reads.
     pub no_writes: bool,
@@ -50,8 +49,8 @@ impl Flags {
     }
 }
 
-/// The flags of a script, and its source from the end of the first line on: with the line feed, so
-/// that errors name the lines as the author counts them.
+/// Returns a script's flags and its source after the shebang. The newline is kept, so that line
+/// numbers in errors stay correct.
 pub(super) fn of_script(body: &[u8]) -> Result<(Flags, &[u8]), String> {
     if !body.starts_with(b"#!") {
         return Ok((Flags::default(), body));
@@ -113,15 +112,16 @@ pub(super) fn of_library(code: &[u8]) -> Result<(String, &[u8]), String> {
     }
 }
 
-/// Whether a library or function may be called that.
+/// Returns whether `name` is a valid library or function name.
 pub(super) fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|&b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
 type Words = Vec<Vec<u8>>;
 
-/// The words of the first line, quoted as in an inline request, and what follows them; no words when
-/// a quote is not closed, nothing when the line has no end.
+/// Splits the first line into words, quoted as in an inline request, and returns them with the
+/// remaining source. The words are `None` for an unclosed quote. Returns `None` if there is no
+/// newline.
 fn first_line(body: &[u8]) -> Option<(Option<Words>, &[u8])> {
     let end = body.iter().position(|&b| b == b'\n')?;
     let mut frames = Frames::new();

@@ -1,4 +1,4 @@
-//! The functions of `string` that take patterns, and `rep`: Lua's own run without anybody counting.
+//! Interruptible replacements for `string.rep` and the pattern functions of `string`.
 
 use mlua::{LuaString, MultiValue, Table, Value};
 
@@ -21,7 +21,7 @@ fn value(call: &Call<'_>, capture: Capture<'_>) -> mlua::Result<Value> {
     })
 }
 
-/// All captures, or the whole match if there are none and `whole` says so.
+/// Pushes all captures, or the whole match if there are none and `whole` is set.
 fn push_captures(
     call: &Call<'_>,
     matcher: &Matcher<'_>,
@@ -87,7 +87,7 @@ fn is_true(value: &Value) -> bool {
     !matches!(value, Value::Nil | Value::Boolean(false))
 }
 
-/// Whether nothing in a pattern, as far as C sees it, means anything but itself.
+/// Returns whether the pattern has no special characters before its first NUL.
 fn is_plain(pattern: &[u8]) -> bool {
     !pattern.iter().take_while(|b| **b != 0).any(|b| b"^$*+?.([%-".contains(b))
 }
@@ -96,8 +96,8 @@ fn unanchored(pattern: &[u8]) -> (&[u8], bool) {
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
-/// `search(s, pattern, at, anchored)`: from where to where the next match goes, counted from 0, and its
-/// captures, or the whole match.
+/// `search(s, pattern, at, anchored)`: returns the zero-based start and end of the next match, then
+/// its captures or the whole match.
 pub(super) fn search(call: &Call<'_>) -> mlua::Result<MultiValue> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
     let (text, pattern) = (&*text.as_bytes(), &*pattern.as_bytes());
@@ -119,8 +119,8 @@ pub(super) fn gmatch_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaS
     Ok((call.string(1)?, call.string(2)?))
 }
 
-/// `string.gsub`'s: the text, the pattern without its anchor, how often at most, and whether it had an
-/// anchor.
+/// Parses `string.gsub`'s arguments: the text, the pattern without its anchor, the maximum count,
+/// and whether it was anchored.
 pub(super) fn gsub_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaString, i64, bool)> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
     let most = call.integer_or(4, text.as_bytes().len() as i64 + 1)?;
@@ -129,15 +129,15 @@ pub(super) fn gsub_arguments(call: &Call<'_>) -> mlua::Result<(LuaString, LuaStr
     Ok((text, call.lua.create_string(pattern)?, most, anchored))
 }
 
-/// What a match is replaced by.
+/// The replacement argument of `string.gsub`.
 enum Replacement {
-    /// With `%1` for the first capture.
+    /// A template, with `%1` for the first capture.
     Text(LuaString),
-    /// What the first capture leads to.
+    /// A table indexed by the first capture.
     Table(Table),
 }
 
-/// `string.gsub`, but with a function: the prelude calls those.
+/// `string.gsub` with a string or table replacement. The prelude handles functions.
 pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     let (text, pattern) = (call.string(1)?, call.string(2)?);
     let replacement = match call.get(3) {
@@ -154,7 +154,7 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
     let may_go_on = || call.context.check();
     let mut matcher = Matcher::new(text, pattern, &may_go_on);
     let (mut out, mut at, mut count) = (Vec::with_capacity(text.len()), 0, 0);
-    // A replacement is read for each match, even if it comes to nothing.
+    // The template is scanned for each match, even if it expands to nothing.
     let with_bytes = call.get(3).as_string().map_or(0, |with| with.as_bytes().len());
     let ask_every = (NOTICED_BYTES / (with_bytes + 1)).max(1) as i64;
     while count < most {
@@ -170,7 +170,7 @@ pub(super) fn gsub(call: &Call<'_>) -> mlua::Result<(LuaString, i64)> {
         match end {
             Some(end) if end > at => at = end,
             _ => {
-                // Nothing, or nothing of any length: the next byte stays.
+                // No match, or an empty one: copy the next byte.
                 let Some(byte) = text.get(at) else { break };
                 out.push(*byte);
                 at += 1;
@@ -203,7 +203,7 @@ fn put(
                     out.push(byte);
                     continue;
                 }
-                // C finds a NUL behind the last byte.
+                // C would read the terminating NUL.
                 match bytes.next().copied().unwrap_or(0) {
                     b'0' => out.extend_from_slice(&text[start..end]),
                     digit @ b'1'..=b'9' => match capture(usize::from(digit - b'1'))? {

@@ -1,8 +1,8 @@
-//! What our functions throw, in the words of Lua's and Redis's own.
+//! Errors thrown by native functions, worded as in Lua and Redis.
 //!
-//! mlua carries an error of ours through Lua as a userdata. Scripts must never see one: whatever
-//! catches errors for them (`prelude.lua`) asks for the value that Redis would have thrown, and the
-//! end of the script, which is an error too, is thrown on.
+//! mlua passes a Rust error through Lua as userdata, which scripts must never see. The
+//! error-catching functions in `prelude.lua` convert it to the value that Redis would have thrown,
+//! and rethrow an abort.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use mlua::{Error, Lua, Value};
 
 use super::sandbox::PRELUDE;
 
-/// An error of one of our functions, on its way.
+/// An error thrown by a native function.
 #[derive(Clone, Debug)]
 pub(super) enum Thrown {
     /// A message: Lua code catches a string.
@@ -18,10 +18,10 @@ pub(super) enum Thrown {
     /// Code and message: Lua code catches a table with the field `err`.
     Reply {
         text: Vec<u8>,
-        /// Whether a command answered it, and so has been counted.
+        /// Whether the error came from a command, and so is already in the error statistics.
         by_command: bool,
     },
-    /// The script is over; the context says why.
+    /// The script is aborted. The context has the reason.
     End,
 }
 
@@ -43,7 +43,7 @@ impl From<Thrown> for Error {
 }
 
 impl Thrown {
-    /// What any error of mlua's comes to.
+    /// Converts any mlua error.
     pub(super) fn of(error: &Error) -> Thrown {
         if let Some(thrown) = error.downcast_ref::<Thrown>() {
             return thrown.clone();
@@ -52,7 +52,7 @@ impl Thrown {
             Error::CallbackError { cause, .. } => Thrown::of(cause),
             Error::MemoryError(_) => Thrown::Text(b"not enough memory".to_vec()),
             Error::StackError => Thrown::Text(b"stack overflow".to_vec()),
-            // mlua has appended where it happened.
+            // Strip the traceback that mlua appends.
             Error::RuntimeError(text) => {
                 let text = text.split("\nstack traceback:").next().unwrap_or_default();
                 Thrown::Text(bare(text.as_bytes()).to_vec())
@@ -61,7 +61,7 @@ impl Thrown {
         }
     }
 
-    /// The value that a script catches; the end of a script stays an error.
+    /// Returns the value that a script catches. An abort stays an error.
     pub(super) fn into_value(self, lua: &Lua) -> mlua::Result<Value> {
         match self {
             Self::Text(text) => Ok(Value::String(lua.create_string(text)?)),
@@ -78,7 +78,7 @@ impl Thrown {
     }
 }
 
-/// As `luaL_error`: the message with the place from which the running function was called.
+/// Like `luaL_error`: prefixes the message with the caller's source location.
 #[cold]
 pub(super) fn fail(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
     let mut text = place(lua).into_bytes();
@@ -89,7 +89,7 @@ pub(super) fn fail(lua: &Lua, message: impl AsRef<[u8]>) -> Error {
 /// As `luaL_argerror`: argument `n` of the running function, counted from 1, is wrong.
 #[cold]
 pub(super) fn bad_argument(lua: &Lua, n: usize, what: &str) -> Error {
-    // A function of the prelude asks one of ours to complain: scripts know the former.
+    // If the prelude raised the error, name the prelude function that the script called.
     let mut level = 0;
     while is_prelude(lua, level + 1) {
         level += 1;
@@ -125,8 +125,8 @@ pub(super) fn is_prelude(lua: &Lua, level: usize) -> bool {
         == Some(true)
 }
 
-/// `message` without the place where Lua saw it in the prelude: C functions, which the prelude stands
-/// for, have none.
+/// Strips a prelude source location from `message`. The C functions that the prelude replaces have
+/// none.
 pub(super) fn bare(message: &[u8]) -> &[u8] {
     let Some(rest) = message.strip_prefix(PRELUDE.as_bytes()) else { return message };
     let end = rest.windows(2).position(|pair| pair == b": ");

@@ -7,7 +7,7 @@ use cairn_store::{Result, Value};
 /// Widest field.
 const BITS_MAX: u32 = 64;
 
-/// Where an integer lies, and how it is to be read.
+/// The position and type of a bitfield integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Field {
     /// Its first bit.
@@ -25,7 +25,7 @@ pub(crate) struct Kind {
 /// The way to treat a result that its field cannot hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Overflow {
-    /// Its lower bits.
+    /// Keep the low bits.
     #[default]
     Wrap,
     /// The nearest value that the field can hold.
@@ -52,13 +52,13 @@ impl Kind {
         u64::MAX >> (BITS_MAX - self.bits)
     }
 
-    /// What the lowest bits of `raw` mean.
+    /// Interprets the low bits of `raw` as this type.
     fn value(self, raw: u64) -> i64 {
         let unused = BITS_MAX - self.bits;
         if self.is_signed { (raw << unused) as i64 >> unused } else { (raw & self.mask()) as i64 }
     }
 
-    /// An exact result as it is kept, or None if it does not fit and `overflow` says to fail.
+    /// Applies the overflow policy to an exact result. Returns `None` if it overflows under FAIL.
     pub(crate) fn fit(self, exact: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = match self.is_signed {
             true => (-1 << (self.bits - 1), (1 << (self.bits - 1)) - 1),
@@ -72,9 +72,9 @@ impl Kind {
         }
     }
 
-    /// A value that a client gives for such a field, as Redis takes it: a negative one for an unsigned field
-    /// is the 64-bit integer with the same bits, and one that lies further below the greatest value than an
-    /// `i64` can say lies above it.
+    /// Interprets a SET operand as Redis does. For an unsigned field, a negative value is
+    /// reinterpreted as a `u64`. For a signed field, a value more than `i64::MAX` below the field's
+    /// maximum counts as above it.
     pub(crate) fn given(self, value: i64) -> i128 {
         let is_far_below = self.is_signed
             && self.bits < BITS_MAX
@@ -84,14 +84,14 @@ impl Kind {
 }
 
 impl Field {
-    /// The bit behind its last.
+    /// Returns the exclusive end offset, in bits.
     pub(crate) fn end(self) -> u64 {
         self.offset + u64::from(self.kind.bits)
     }
 }
 
-/// A string with what is written to it, until that is written back: in words of 64 bits, so that two of
-/// them hold any field, and a string of any length costs what is written.
+/// A write buffer over a string. It holds modified 64-bit words, so a field spans at most two, and
+/// the cost is independent of the string's length.
 pub(crate) struct Canvas<'a> {
     value: Value<'a>,
     words: BTreeMap<u64, u64>,
@@ -112,21 +112,21 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// The two words that hold a field, the number of the first, and how far the field lies from the end
-    /// of the second.
+    /// Returns the two words that hold `field`, the index of the first, and the field's shift
+    /// within them.
     fn around(&self, field: Field) -> Result<(u128, u64, u32)> {
         let first = field.offset / 64;
         let both = u128::from(self.word(first)?) << 64 | u128::from(self.word(first + 1)?);
         Ok((both, first, 128 - (field.offset % 64) as u32 - field.kind.bits))
     }
 
-    /// The integer there.
+    /// Reads a field.
     pub(crate) fn get(&self, field: Field) -> Result<i64> {
         let (both, _, shift) = self.around(field)?;
         Ok(field.kind.value((both >> shift) as u64))
     }
 
-    /// Puts an integer there.
+    /// Writes a field.
     pub(crate) fn set(&mut self, field: Field, value: i64) -> Result<()> {
         let (both, first, shift) = self.around(field)?;
         let mask = u128::from(field.kind.mask());
@@ -138,7 +138,7 @@ impl<'a> Canvas<'a> {
         Ok(())
     }
 
-    /// What was written, by number of word.
+    /// Returns the modified words by index.
     pub(crate) fn into_words(self) -> BTreeMap<u64, u64> {
         self.words
     }

@@ -1,31 +1,29 @@
-//! Strings as rows of bits: the first bit is the highest of the first byte. What lies beyond the end
-//! reads as zeros.
+//! Strings as bitmaps. Bit 0 is the most significant bit of the first byte. Bits past the end read
+//! as zero.
 
 use std::ops::Range;
 
 use cairn_store::{Result, Value};
 
-/// Bytes that a search goes through before it looks whether it has found something.
+/// Bytes that a search reads between checks for a result.
 const STRETCH_BYTES: u64 = 256 << 10;
 
-/// The bytes that some bits lie in.
+/// Returns the byte range that covers `bits`.
 pub(crate) fn bytes_of(bits: &Range<u64>) -> Range<u64> {
     bits.start / 8..bits.end.div_ceil(8)
 }
 
-/// One byte.
 pub(crate) fn byte_at(value: Value<'_>, at: u64) -> Result<u8> {
     let mut byte = 0;
     value.read(at..at.saturating_add(1), |piece| byte = piece.first().copied().unwrap_or(0))?;
     Ok(byte)
 }
 
-/// One bit.
 pub(crate) fn bit_at(value: Value<'_>, at: u64) -> Result<bool> {
     Ok(byte_at(value, at / 8)? & 0x80 >> (at % 8) != 0)
 }
 
-/// How many of some bits are ones.
+/// Counts the set bits in the range.
 pub(crate) fn count_ones(value: Value<'_>, bits: &Range<u64>) -> Result<u64> {
     if bits.is_empty() {
         return Ok(0);
@@ -47,7 +45,7 @@ fn ones_in(piece: &[u8]) -> u64 {
     of_words.sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// The first of some bits that is a one, or a zero if `ones` is false.
+/// Finds the first set bit in the range, or the first clear bit if `ones` is false.
 pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Result<Option<u64>> {
     let others = if ones { 0 } else { 0xff };
     let bytes = bytes_of(bits);
@@ -55,7 +53,7 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
         let bit = at * 8 + u64::from((byte ^ others).leading_zeros());
         (bit < bits.end).then_some(bit)
     };
-    // The first byte may have bits that were not asked for: they count as the others.
+    // Mask the first byte's bits before the range, so that they cannot match.
     let before = !(0xff >> (bits.start % 8));
     let first = byte_at(value, bytes.start)? & !before | others & before;
     if first != others {
@@ -79,7 +77,7 @@ pub(crate) fn first_bit(value: Value<'_>, bits: &Range<u64>, ones: bool) -> Resu
     Ok(None)
 }
 
-/// The place of the first byte that is not `others`.
+/// Returns the index of the first byte other than `others`.
 fn first_but(piece: &[u8], others: u8) -> Option<usize> {
     let (words, _) = piece.as_chunks::<8>();
     let equal = words.iter().take_while(|word| **word == [others; 8]).count() * 8;
@@ -87,26 +85,26 @@ fn first_but(piece: &[u8], others: u8) -> Option<usize> {
     rest.iter().position(|byte| *byte != others).map(|index| equal + index)
 }
 
-/// What BITOP does.
+/// A BITOP operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BitOp {
     And,
     Or,
     Xor,
-    /// Of one string.
+    /// Takes a single source.
     Not,
-    /// Those of the first that no other has.
+    /// Bits set in the first source and in no other.
     Diff,
-    /// Those of others that the first has not.
+    /// Bits set in another source but not in the first.
     Diff1,
-    /// Those of the first that another has, too.
+    /// Bits set in the first source and in at least one other.
     AndOr,
-    /// Those that exactly one has.
+    /// Bits set in exactly one source.
     One,
 }
 
 impl BitOp {
-    /// The operation of that name, in any case.
+    /// Parses an operator, ignoring case.
     pub(crate) fn named(name: &[u8]) -> Option<BitOp> {
         let all = [
             ("and", BitOp::And),
@@ -123,8 +121,7 @@ impl BitOp {
             .map(|(_, op)| op)
     }
 
-    /// Bytes `range` of the result over `sources`; none of them is longer than that range reaches, or
-    /// it is cut there.
+    /// Computes the bytes `range` of the result. Shorter sources are zero-padded.
     pub(crate) fn result(self, sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
         match self {
             BitOp::Diff | BitOp::Diff1 | BitOp::AndOr => return self.beside_others(sources, range),
@@ -156,7 +153,7 @@ impl BitOp {
         Ok(result)
     }
 
-    /// The result of those that set the first source against all others.
+    /// Computes DIFF, DIFF1 or ANDOR, which combine the first source with the OR of the others.
     fn beside_others(self, sources: &[Value<'_>], range: Range<u64>) -> Result<Vec<u8>> {
         let Some((first, others)) = sources.split_first() else { return Ok(Vec::new()) };
         let first = BitOp::Or.result(&[*first], range.clone())?;

@@ -1,4 +1,4 @@
-//! How values are kept: one face a type, encodings hidden from the handlers.
+//! Value storage: one interface per type, which hides the encodings from the handlers.
 
 pub(crate) mod bitfield;
 pub(crate) mod bits;

@@ -79,7 +79,7 @@ fn count(
     }
     let limit = limit(Args::new(argv, 2 + keys), operation)?;
     let sources = Sources::read(cx, argv.iter().skip(2).take(keys))?;
-    // A difference may pass over all members before it counts one.
+    // A difference may scan all members before it counts one.
     let most_steps = if operation == Operation::Difference { u64::MAX } else { limit };
     cx.may_take(sources.steps(operation).min(most_steps))?;
     let mut count = 0;
@@ -91,7 +91,7 @@ fn count(
     Ok(())
 }
 
-/// How far members are counted.
+/// Parses the options, and returns the count at which to stop.
 fn limit(mut args: Args<'_>, operation: Operation) -> Outcome<u64> {
     let mut limit = 0;
     while !args.is_empty() {
@@ -161,7 +161,7 @@ impl<'a> Sources<'a> {
         names.map(|name| cx.members(name, Type::Set)).collect::<Outcome<_>>().map(Sources)
     }
 
-    /// Those of a writing command, whose keys it has looked up.
+    /// Opens the sources of a write command, which has already looked up the keys.
     fn stored<'k>(
         cx: &'a WriteContext<'_>,
         names: impl Iterator<Item = &'k [u8]>,
@@ -178,7 +178,7 @@ impl<'a> Sources<'a> {
         set.as_ref().map_or(0, Members::len)
     }
 
-    /// Members to go through, about.
+    /// Estimates the number of members to scan.
     fn steps(&self, operation: Operation) -> u64 {
         let lens = self.0.iter().map(Self::len_of);
         match operation {
@@ -197,7 +197,7 @@ impl<'a> Sources<'a> {
         Ok(result)
     }
 
-    /// Shows `visit` the members of the result, until it says `false`.
+    /// Calls `visit` for each member of the result, until it returns `false`.
     fn walk(&self, operation: Operation, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
         match operation {
             Operation::Intersection => self.intersection(visit),
@@ -213,12 +213,12 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Shows `visit` what is in all sets, until it says `false`.
+    /// Calls `visit` for each member of the intersection, until it returns `false`.
     fn intersection(&self, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
         let Some(mut sets) = self.0.iter().map(Option::as_ref).collect::<Option<Vec<_>>>() else {
             return Ok(());
         };
-        // The smallest is gone through, the others are asked, small ones first.
+        // Iterate over the smallest set and probe the others, smallest first.
         sets.sort_by_key(|set| set.len());
         let Some((smallest, others)) = sets.split_first() else { return Ok(()) };
         let mut failure = Ok(());
@@ -233,7 +233,7 @@ impl<'a> Sources<'a> {
         failure
     }
 
-    /// The encoding that Redis's way to the result leaves it with.
+    /// Returns the encoding that Redis's algorithm would give the result.
     fn encoding(
         &self,
         limits: SetLimits,
@@ -243,7 +243,7 @@ impl<'a> Sources<'a> {
         if operation != Operation::Difference || !self.subtracts_in_place() {
             return Ok(set::encoding_of(limits, result.iter()));
         }
-        // The first set was copied and the others' members removed from the copy.
+        // Redis copies the first set and removes the others' members from the copy.
         let (mut encoding, mut len) = (Encoding::Intset, 0);
         if let Some(first) = &self.0[0] {
             first.for_each(&mut |member, _| {
@@ -274,7 +274,8 @@ fn in_all(sets: &[&Members<'_>], member: &[u8]) -> Outcome<bool> {
     Ok(true)
 }
 
-/// Shows `visit` the members of `set` that none of `others` has. Returns whether it wants more.
+/// Calls `visit` for each member of `set` that is in none of `others`. Returns `false` if `visit`
+/// stopped early.
 fn missing_from(
     others: &[Option<Members<'_>>],
     set: &Option<Members<'_>>,
@@ -434,10 +435,10 @@ mod tests {
             (encoding, "$9|hashtable"),
             ("SUNIONSTORE d few", ":3"),
             (encoding, "$8|listpack"),
-            // One set to subtract: each member is looked up, the result is made anew.
+            // One set to subtract: each member is looked up, and a new set is built.
             ("SDIFFSTORE d mixed tail", ":11"),
             (encoding, "$8|listpack"),
-            // Three small ones: they are taken out of a copy, which stays what it was.
+            // Three small sets: they are removed from a copy, which keeps its encoding.
             ("SDIFFSTORE d mixed few few few", ":298"),
             (encoding, "$9|hashtable"),
             ("SDIFFSTORE d many few few few", ":498"),

@@ -16,7 +16,7 @@ pub(crate) fn sadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// Adds all members or none; returns how many are new.
+/// Adds the members atomically, and returns the number of new ones.
 fn add_members(cx: &mut WriteContext<'_>, key: &Key<'_>, members: Argv<'_>) -> Outcome<i64> {
     let mut cost = 0u64;
     for member in members.iter() {
@@ -63,7 +63,7 @@ pub(crate) fn smove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     let (from, to, member) = (cx.key(&argv[1]), cx.key(&argv[2]), &argv[3]);
     let moved = is_member(cx, &from, &to, member)?;
     if moved && from.bytes != to.bytes {
-        // Added first: if there is no room, nothing has changed.
+        // Add first, so that an OOM error changes nothing.
         let first = cx.event_mark();
         cx.name_changes(Named::SADD);
         add_members(cx, &to, argv.slice_from(3))?;
@@ -76,7 +76,7 @@ pub(crate) fn smove(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     Ok(())
 }
 
-/// Whether the member is there to be moved; refuses keys that hold something else.
+/// Returns whether `from` contains the member, and checks the keys' types.
 fn is_member(
     cx: &mut WriteContext<'_>,
     from: &Key<'_>,

@@ -51,7 +51,7 @@ pub(crate) fn smembers(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     })
 }
 
-/// SSCAN key cursor [MATCH pattern] [COUNT count]: what is small comes all at once, as in Redis
+/// SSCAN key cursor [MATCH pattern] [COUNT count]: a small set is returned in one call, as in Redis
 pub(crate) fn sscan(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let cursor = parse_cursor(&argv[2])?;
     let mut found = Gathered::default();

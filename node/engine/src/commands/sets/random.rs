@@ -1,4 +1,4 @@
-//! Members drawn by the seed.
+//! SPOP and SRANDMEMBER, driven by the operation's seed.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -12,7 +12,7 @@ use crate::keyspace::{Plan, ReadContext, WriteContext};
 use crate::values::gathered::Gathered;
 use crate::values::set;
 
-/// Removes members and makes nothing.
+/// A write that only removes members.
 const REMOVAL: Plan = Plan { ty: Type::Set, fresh: Encoding::Listpack, cost: 0 };
 
 /// SPOP key [count]
@@ -48,8 +48,8 @@ fn pop_one(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> Outc
     Ok(())
 }
 
-/// What SPOP with a count leaves of a set decides how it goes about it, and with that the encoding
-/// of what is left: all, few (the rest is made anew), or many. The limit is Redis's.
+/// SPOP with a count. If few members remain, the set is rebuilt from them, which may change its
+/// encoding. The threshold is Redis's.
 fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer<'_>) -> Outcome {
     const FEW: u64 = 5;
     let len = cx.look_at_members(key, Type::Set, |set| Ok(set.len()))?.unwrap_or(0);
@@ -76,7 +76,7 @@ fn pop_many(cx: &mut WriteContext<'_>, key: &Key<'_>, count: u64, w: &mut Writer
     )
 }
 
-/// Replies with all members but `left` drawn ones, of which the set is made anew.
+/// Rebuilds the set from `left` random members, and replies with all the others.
 fn keep_few(cx: &mut WriteContext<'_>, key: &Key<'_>, left: u64, w: &mut Writer<'_>) -> Outcome {
     let mut draws = Draws::new(cx.seed);
     let mut kept = Gathered::default();
@@ -97,7 +97,7 @@ fn keep_few(cx: &mut WriteContext<'_>, key: &Key<'_>, left: u64, w: &mut Writer<
     let Some(meta) = meta else { return Ok(()) };
     let limits = cx.limits.set();
     let encoding = match meta.encoding {
-        // A hashtable begins again as a listpack, even with nothing but integers.
+        // A hashtable is rebuilt as a listpack, even if it holds only integers.
         Encoding::Hashtable => {
             kept.iter().zip(1..).fold(Encoding::Listpack, |encoding, (member, len)| {
                 set::encoding_with(limits, encoding, member, len)

@@ -1,5 +1,4 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in another order, or what keys
-//! named after them hold.
+//! SORT and SORT_RO, on lists, sets and sorted sets.
 
 mod order;
 mod pattern;
@@ -20,13 +19,13 @@ use crate::values::zset::ZSet;
 use order::sorted;
 use pattern::Pattern;
 
-/// How much may be gathered before it is asked again whether there is room.
+/// Bytes to collect between checks for free space.
 const ASKED_AHEAD_BYTES: u64 = 1 << 20;
 
-/// What is asked for.
+/// The options of SORT.
 struct Options<'a> {
     by: Option<Pattern<'a>>,
-    /// BY something that names no key was asked for, at any place.
+    /// Some BY pattern has no `*`, which disables sorting.
     keeps_order: bool,
     get: Vec<Pattern<'a>>,
     offset: i64,
@@ -50,8 +49,7 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     };
     let mut result = Gathered::default();
     let chosen = Chosen::find(&mut source, &argv[1], &options)?;
-    // A short list may ask for a huge value again and again: what there is no room for is not
-    // gathered first.
+    // A small list can reference a huge value many times, so check for free space while collecting.
     let (mut cost, mut admitted) = (0u64, 0);
     chosen.show(&mut source, &options, &mut |value| {
         cost = cost.saturating_add(Store::element_cost(value.map_or(0, |value| value.len())));
@@ -72,8 +70,8 @@ pub(super) fn sort(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// The same SORT by the names of the elements, where it is to leave them in their order. A set has none: so that
-/// scripts find the same everywhere, Redis sorts its members for them.
+/// Rewrites a SORT that disables sorting into one with ALPHA. Sets are unordered, so Redis sorts
+/// their members to keep scripts deterministic.
 pub(crate) fn by_name<'a>(spec: &Spec, argv: Argv<'a>) -> Option<Vec<&'a [u8]>> {
     if !matches!(spec.id, CommandId::Sort | CommandId::SortRo) {
         return None;
@@ -118,7 +116,7 @@ fn reply(
     })
 }
 
-/// Makes the key a list of these elements, whatever it was.
+/// Stores the elements as a list at `destination`, replacing any old value.
 fn store(cx: &mut WriteContext<'_>, destination: &[u8], elements: &Gathered) -> Outcome {
     let key = cx.key(destination);
     if elements.len() == 0 {
@@ -184,10 +182,10 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The elements that were asked for, in their order.
+/// The selected elements, in output order.
 struct Chosen {
     elements: Gathered,
-    /// Of `elements`.
+    /// Indexes into `elements`.
     places: Vec<u32>,
 }
 
@@ -202,7 +200,7 @@ impl Chosen {
             let by = options.by.as_ref();
             sorted(cx, &chosen.elements, &mut chosen.places, by, options)?;
         } else if is_set && options.destination.is_some() {
-            // A set has no order: what is stored is made to have one.
+            // Sets are unordered, so sort to make the stored list deterministic.
             sorted_by_name(&mut chosen, options.descending);
         } else if !is_set && options.descending {
             chosen.places.reverse();
@@ -215,7 +213,7 @@ impl Chosen {
         Ok(chosen)
     }
 
-    /// Shows `visit` each element, or what was asked for with GET instead.
+    /// Calls `visit` for each element, or for the values of its GET patterns.
     fn show(
         &self,
         cx: &mut ReadContext<'_>,
@@ -244,8 +242,7 @@ fn sorted_by_name(chosen: &mut Chosen, descending: bool) {
     });
 }
 
-/// Gathers the elements of the collection at a key; says whether it is a set, and `None` when there
-/// is no such key.
+/// Collects the elements at `key`. Returns whether it is a set, or `None` if it does not exist.
 fn gather(
     cx: &mut ReadContext<'_>,
     key: &[u8],

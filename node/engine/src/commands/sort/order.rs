@@ -1,4 +1,4 @@
-//! The order that SORT brings elements into.
+//! Element ordering for SORT.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -12,8 +12,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::ReadContext;
 use crate::values::gathered::Gathered;
 
-/// Brings places of `elements` into the order that is asked for. What compares equal keeps the
-/// order it had.
+/// Stably sorts `places`, which are indexes into `elements`.
 pub(super) fn sorted(
     cx: &mut ReadContext<'_>,
     elements: &Gathered,
@@ -49,12 +48,11 @@ pub(super) fn sorted(
     Ok(())
 }
 
-/// What the pattern means for elements; nothing comes before anything.
+/// Sort keys from a BY pattern. Missing values sort first.
 type Keys = Vec<Option<Vec<u8>>>;
 
-/// What the pattern means, and for each element where that is.
-/// Elements that are equal share it: of a huge value that a long list asks for again and again
-/// there is one copy.
+/// Returns each element's index into the sort keys, and the keys. Equal elements share a key, so a
+/// huge value is copied only once.
 fn keys_of(
     cx: &mut ReadContext<'_>,
     elements: &Gathered,
@@ -75,7 +73,7 @@ fn keys_of(
     Ok((of, keys))
 }
 
-/// The numbers that the pattern means for each element; nothing is 0.
+/// Looks up each element's numeric sort key. A missing value counts as 0.
 fn scores_of(cx: &mut ReadContext<'_>, elements: &Gathered, by: &Pattern<'_>) -> Outcome<Vec<f64>> {
     let mut scores = Vec::with_capacity(elements.len());
     for element in elements.iter() {
@@ -91,7 +89,7 @@ fn scores_of(cx: &mut ReadContext<'_>, elements: &Gathered, by: &Pattern<'_>) ->
     Ok(scores)
 }
 
-/// The number that `strtod` reads from a whole text, which C ends at the first zero byte.
+/// Parses `text` like `strtod`. All of it up to the first NUL must be a number.
 fn score(text: &[u8]) -> Outcome<f64> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     if text.is_empty() {
@@ -99,7 +97,7 @@ fn score(text: &[u8]) -> Outcome<f64> {
     }
     let spaces = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
     let number = parse_f64(&text[spaces..]);
-    // Below the normal numbers `strtod` reports an underflow.
+    // `strtod` reports underflow for subnormal numbers.
     number
         .filter(|number| *number == 0.0 || number.abs() >= f64::MIN_POSITIVE)
         .ok_or(Failure::reply("ERR One or more scores can't be converted into double"))

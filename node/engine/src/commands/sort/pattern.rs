@@ -1,4 +1,4 @@
-//! Names of keys made from elements: `weight_*`, `user_*->age`, and `#` for the element itself.
+//! BY and GET patterns: `weight_*`, `user_*->age`, and `#` for the element itself.
 
 use cairn_store::{Type, Value};
 
@@ -6,10 +6,10 @@ use crate::base::failure::Outcome;
 use crate::keyspace::{ReadContext, Touch};
 use crate::values::members::Members;
 
-/// A pattern, taken apart.
+/// A parsed pattern.
 pub(super) struct Pattern<'a> {
     whole: &'a [u8],
-    /// Around the star; `None` when there is none.
+    /// The prefix and suffix around `*`, if there is one.
     around: Option<(&'a [u8], &'a [u8])>,
     /// The field of a hash.
     field: Option<&'a [u8]>,
@@ -22,7 +22,7 @@ impl<'a> Pattern<'a> {
         };
         let (prefix, rest) = (&whole[..star], &whole[star + 1..]);
         let arrow = rest.windows(2).position(|pair| pair == b"->");
-        // An arrow to nothing belongs to the name.
+        // A trailing `->` is part of the key.
         match arrow.filter(|&arrow| arrow + 2 < rest.len()) {
             Some(arrow) => {
                 let around = Some((prefix, &rest[..arrow]));
@@ -32,12 +32,12 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Whether it makes names.
     pub(super) fn is_a_pattern(&self) -> bool {
         self.around.is_some()
     }
 
-    /// Shows `visit` what the pattern means for an element; `None` when there is no such value.
+    /// Calls `visit` with the value that the pattern selects for `element`, or `None` if it is
+    /// missing.
     pub(super) fn look_up(
         &self,
         cx: &mut ReadContext<'_>,

@@ -1,4 +1,4 @@
-//! Adding entries, and setting what a stream remembers of them.
+//! XADD, XCFGSET and XSETID.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -68,7 +68,7 @@ pub(crate) fn xadd(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// The id that an entry gets behind `last`.
+/// Returns the ID for a new entry after `last`.
 fn next_id(last: StreamId, asked: Option<Asked>, now_ms: u64) -> Outcome<StreamId> {
     let Some(next) = last.next() else {
         return Err(Failure::reply(
@@ -161,7 +161,7 @@ pub(crate) fn xsetid(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    // Some words more in a packed stream.
+    // The metadata of a packed stream may grow by a few words.
     cx.change_stream(&key, Growth::Asked(64), |edit| {
         let mut totals = edit.stream()?.totals()?;
         totals.last = last;

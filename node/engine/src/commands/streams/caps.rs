@@ -7,12 +7,12 @@ use cairn_store::Value;
 
 use crate::values::stream::entry;
 
-/// A pending entry that was deleted counts as so many bytes: a usual id, and a null.
+/// Accounted size of a deleted pending entry: a typical ID and a null.
 const DELETED_BYTES: u64 = 31;
-/// No entry counts as fewer bytes.
+/// Minimum accounted size of an entry.
 const LEAST_BYTES: u64 = 16;
 
-/// The room that a reply has left. The entry that uses up the bytes is still a part of it.
+/// A reply's remaining budget. The entry that exhausts the bytes is still included.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Caps {
     pub(super) entries: Option<u64>,
@@ -24,7 +24,7 @@ impl Caps {
         self.entries != Some(0) && self.bytes != Some(0)
     }
 
-    /// A bound on the entries that fit, by which a read's effort is told beforehand.
+    /// Returns an upper bound on the entries that fit, to estimate a read's cost.
     pub(super) fn most_entries(&self) -> u64 {
         let by_size = self.bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(LEAST_BYTES));
         self.entries.unwrap_or(u64::MAX).min(by_size)

@@ -1,4 +1,4 @@
-//! Taking over what was delivered to others.
+//! XCLAIM and XAUTOCLAIM.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -16,37 +16,37 @@ use crate::values::stream::group::Pending;
 use crate::values::stream::id::{RangeEnd, StreamId};
 use crate::values::stream::ledger::Ledger;
 
-/// Entries that XAUTOCLAIM claims unless it is told otherwise.
+/// Default COUNT of XAUTOCLAIM.
 const COUNT: u64 = 100;
-/// Entries that it looks at for each that it may claim.
+/// Pending entries that XAUTOCLAIM scans per requested entry.
 const LOOKS: u64 = 10;
-/// What Redis has room for.
+/// Redis's maximum COUNT.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// How entries are claimed.
+/// The options of a claim.
 struct Claim {
     now_ms: u64,
-    /// How long ago they were delivered at the least.
+    /// Minimum idle time.
     idle_ms: u64,
-    /// When they are said to have been delivered.
+    /// The delivery time to record.
     delivered_ms: u64,
     deliveries: Option<u64>,
-    /// Also what is not pending.
+    /// FORCE: also claim entries that are not pending.
     is_forced: bool,
-    /// Only ids are answered, and the delivery does not count.
+    /// JUSTID: reply with IDs only, and do not increment the delivery count.
     only_ids: bool,
 }
 
-/// What XAUTOCLAIM finds.
+/// The result of XAUTOCLAIM's scan.
 #[derive(Default)]
 struct Seen {
-    /// What is pending, and where the entry stands if it is there still.
+    /// Pending entries, each with its index in the stream unless it was deleted.
     found: Vec<(StreamId, Option<u64>, Pending)>,
-    /// Where to go on from; the least id at the end.
+    /// The next cursor; 0-0 at the end.
     next: StreamId,
 }
 
-/// A time that an option tells.
+/// Parses an integer option, or fails with the error `refusal`.
 fn time(text: &[u8], refusal: &'static str) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| Failure::reply(refusal))
 }
@@ -89,7 +89,7 @@ impl Claim {
         Ok(last)
     }
 
-    /// A time that makes no sense is now: clients have clocks of their own.
+    /// An invalid or future time becomes the current time, since client clocks may differ.
     fn set_delivered(&mut self, at: Option<i64>) {
         let at = at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= self.now_ms);
         self.delivered_ms = at.unwrap_or(self.now_ms);
@@ -116,7 +116,7 @@ impl Claim {
         Ok(seen)
     }
 
-    /// Claims an entry that is pending, or is not, and answers with it; says whether it did.
+    /// Claims an entry if it is eligible, and adds it to the reply. Returns whether it was claimed.
     fn take(
         &self,
         ledger: &mut Ledger<'_, '_, '_>,
@@ -164,7 +164,7 @@ pub(crate) fn xclaim(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'
     }
     let idle_ms = time(&argv[4], "ERR Invalid min-idle-time argument for XCLAIM")?;
     let mut claim = Claim::new(cx.now_ms, idle_ms);
-    // Ids end where something else begins.
+    // The ID list ends at the first argument that is not an ID.
     let ids = argv.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok());
     let ids: Vec<StreamId> = ids.collect();
     let last = claim.parse(Args::new(argv, 5 + ids.len()))?;

@@ -12,10 +12,11 @@ use crate::values::stream::id::StreamId;
 use crate::values::stream::ledger::Ledger;
 use crate::values::stream::{Progress, Stream};
 
-/// What a group or a consumer of such a name may add to the content.
+/// Returns an upper bound on the bytes that a group or consumer called `name` adds.
 pub(crate) fn cost_of_name(name: &[u8]) -> u64 {
     let longest = name.len() as u64 + ELEMENT_BYTES_MAX;
-    // A consumer's name lies under its number too, and the first group begins a list.
+    // A consumer's name is also stored under its number, and the first group converts the stream to
+    // a tree.
     Store::list_cost() + 2 * Store::element_cost(longest)
 }
 
@@ -50,7 +51,7 @@ impl Options {
     }
 }
 
-/// What `read` makes of the stream at a key, which must be there.
+/// Calls `read` with the stream at `key`, which must exist.
 fn with_stream<T>(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -70,7 +71,7 @@ fn find_group(stream: &Stream<'_>, name: &[u8]) -> Outcome<Option<Group>> {
     }
 }
 
-/// The group of that name, which must be there, and the stream's last id.
+/// Returns the named group, which must exist, and the stream's last ID.
 fn require_group(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,

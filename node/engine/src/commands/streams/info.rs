@@ -1,4 +1,4 @@
-//! XINFO: what is known of a stream, its groups and their consumers.
+//! XINFO STREAM, GROUPS and CONSUMERS.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -14,14 +14,15 @@ use crate::values::stream::id::StreamId;
 use crate::values::stream::producers::Producers;
 use crate::values::stream::{Progress, Stream, entry};
 
-/// Entries, and deliveries of each group and consumer, that FULL tells unless it is told otherwise.
+/// Default number of entries, and of pending entries per group and consumer, that FULL lists.
 const COUNT: u64 = 10;
 
 fn require<'a>(cx: &mut ReadContext<'a>, key: &[u8]) -> Outcome<Stream<'a>> {
     cx.stream(key)?.ok_or_else(|| WireError::NoSuchKey.into())
 }
 
-/// A consumer with the time of its last poll, which the pool may not have. `names` are of stream, group and consumer.
+/// Updates a consumer's seen time with its last poll, which may not be in the pool. `names` are the
+/// stream, group and consumer.
 fn as_last_seen(cx: &ReadContext<'_>, names: [&[u8]; 3], stored: Consumer) -> Consumer {
     let polled_ms = cx.recency.polled_ms(consumer_id(&cx.view, cx.db, names));
     Consumer { seen_ms: stored.seen_ms.max(polled_ms), ..stored }
@@ -56,7 +57,7 @@ pub(crate) fn info_stream(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
     if let Some(count) = count {
         cx.may_take(size(&stream, count)?)?;
     }
-    // Redis's figures for entries that are short and were never deleted by themselves.
+    // Emulate Redis's node counts, assuming small entries and no XDEL.
     let node = limits::stream_node(&cx.view);
     let offset = totals.added.wrapping_sub(len) % node;
     let nodes = if len == 0 { 0 } else { (offset + len).div_ceil(node) };
@@ -118,12 +119,12 @@ fn unknown(argv: Argv<'_>) -> crate::base::failure::Failure {
     ))
 }
 
-/// How much FULL tells.
+/// Estimates the number of elements in a FULL reply.
 fn size(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
     let mut size = stream.len().min(count);
     let Some(groups) = stream.groups() else { return Ok(size) };
     groups.each_group(&mut |(_, group)| {
-        // What is pending is told for the group, and for its consumers.
+        // Pending entries are listed for both the group and its consumers.
         let deliveries = group.pending.min(count.saturating_mul(group.consumers + 1));
         size = size.saturating_add(1 + group.consumers).saturating_add(2 * deliveries);
         Ok(true)
@@ -131,7 +132,7 @@ fn size(stream: &Stream<'_>, count: u64) -> Outcome<u64> {
     Ok(size)
 }
 
-/// Entries, and groups with all they have.
+/// Writes the entries and groups of a FULL reply.
 fn full(
     key: (&ReadContext<'_>, &[u8]),
     stream: &Stream<'_>,
@@ -308,7 +309,7 @@ mod tests {
         bench.check_all(include_str!("tests/lag.txt"));
     }
 
-    /// They are replicas of the same stream.
+    /// All replicas must store the same value.
     #[test]
     fn beside_older_builds_a_group_has_read_what_clients_say() {
         let mut bench = Bench::before_the_switch();

@@ -38,7 +38,6 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::values::stream::id::StreamId;
 
-/// An integer.
 fn int(text: &[u8]) -> Outcome<i64> {
     parse_i64(text).ok_or_else(|| WireError::NotInteger.into())
 }
@@ -49,12 +48,13 @@ fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-/// An error whose text names something.
+/// Creates an error reply with a formatted message.
 fn refusal(text: String) -> Failure {
     WireError::Custom(text).into()
 }
 
-/// How often an entry was delivered. Claiming counts on where XNACK has said that it will never do.
+/// Clamps a delivery count to `i64`. Claims can increment it past the maximum that XNACK FATAL
+/// sets.
 fn shown(deliveries: u64) -> i64 {
     i64::try_from(deliveries).unwrap_or(i64::MAX)
 }
@@ -69,22 +69,22 @@ fn has_group(cx: &mut WriteContext<'_>, name: &[u8], group: &[u8]) -> Outcome<bo
     Ok(found == Some(true))
 }
 
-/// There is no such key, or no such group.
+/// Returns the NOGROUP error for a missing key or group.
 fn no_group(key: &[u8], group: &[u8]) -> Failure {
     refusal(format!("NOGROUP No such key '{}' or consumer group '{}'", text(key), text(group)))
 }
 
-/// Ids that are all there is from an argument on.
+/// Parses all `arguments` as stream IDs.
 fn ids<'a>(arguments: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<StreamId>> {
     arguments.map(|text| Ok(StreamId::parse(text, 0)?)).collect()
 }
 
-/// Refuses names of groups and consumers that are too long to lie under.
+/// Rejects group and consumer names that are too long for a tree key.
 fn check_name(name: &[u8]) -> Outcome {
     Ok(Store::check_name(name)?)
 }
 
-/// Replies whose number shows when all are there.
+/// Buffers the elements of a reply whose length is not known in advance.
 struct Replies {
     bytes: Vec<u8>,
     count: usize,
@@ -93,23 +93,23 @@ struct Replies {
 }
 
 impl Replies {
-    /// None yet; they are for `w`.
+    /// Creates an empty buffer with the settings of `w`.
     fn new(w: &Writer<'_>) -> Replies {
         let (proto, is_suppressed) = (w.proto(), w.is_suppressed());
         Replies { bytes: Vec::new(), count: 0, proto, is_suppressed }
     }
 
-    /// Where the next one is written.
+    /// Starts a new element, and returns a writer for it.
     fn next(&mut self) -> Writer<'_> {
         if self.count == 0 && !self.is_suppressed {
-            // Else the first entry has the buffer grow five times.
+            // Otherwise the first entry reallocates the buffer five times.
             self.bytes.reserve(256);
         }
         self.count += 1;
         self.more()
     }
 
-    /// Where the last one goes on.
+    /// Returns a writer that continues the last element.
     fn more(&mut self) -> Writer<'_> {
         match self.is_suppressed {
             true => Writer::suppressed(),
@@ -122,7 +122,7 @@ impl Replies {
         self.count = 0;
     }
 
-    /// Answers with an array of them.
+    /// Writes the elements as an array.
     fn reply(&self, w: &mut Writer<'_>) {
         w.array(self.count);
         w.raw(&self.bytes);

@@ -1,4 +1,4 @@
-//! XNACK: giving back what was delivered, for others to take.
+//! XNACK: releases pending entries for other consumers to claim.
 
 use cairn_protocol::number::parse_i64;
 use cairn_protocol::resp::{Argv, Writer};
@@ -10,17 +10,17 @@ use crate::values::stream::group::{NOBODY, Pending};
 use crate::values::stream::id::StreamId;
 use crate::values::stream::ledger::Ledger;
 
-/// As often as an entry can have been delivered: consumers take such a one for poison.
+/// Maximum delivery count, which marks a poison message.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
-/// What giving an entry back says of it.
+/// How XNACK changes the delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     /// The delivery does not count.
     Silent,
-    /// It counts.
+    /// The delivery counts.
     Fail,
-    /// The entry will never do.
+    /// The entry is marked as permanently failed.
     Fatal,
 }
 
@@ -28,7 +28,7 @@ struct Request {
     mode: Mode,
     ids: Vec<StreamId>,
     deliveries: Option<u64>,
-    /// Also what is not pending.
+    /// FORCE: also release entries that are not pending.
     is_forced: bool,
 }
 
@@ -77,7 +77,7 @@ impl Request {
         Ok(Request { mode, ids, deliveries, is_forced })
     }
 
-    /// An entry that was pending so, or was not, as it is pending for nobody.
+    /// Returns an entry's unowned pending state, given its previous state.
     fn returned(&self, before: Option<Pending>) -> Pending {
         let before = before.map_or(0, |before| before.deliveries);
         let deliveries = self.deliveries.unwrap_or(match self.mode {
@@ -85,7 +85,7 @@ impl Request {
             Mode::Fail => before,
             Mode::Fatal => DELIVERIES_MAX,
         });
-        // Whoever claims by age finds it at once.
+        // A delivery time of 0 makes the entry claimable immediately.
         Pending { consumer: NOBODY, delivered_ms: 0, deliveries }
     }
 }

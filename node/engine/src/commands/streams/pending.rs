@@ -1,4 +1,4 @@
-//! What was delivered and is not acknowledged: acknowledging it, and looking at it.
+//! XACK and XPENDING: the pending entries list (PEL).
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ pub(crate) fn xack(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>
     Ok(())
 }
 
-/// Which of what is pending XPENDING tells.
+/// The filter of XPENDING's extended form.
 struct Filter<'a> {
     first: StreamId,
     last: StreamId,
@@ -92,7 +92,7 @@ pub(crate) fn xpending(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     }
 }
 
-/// How much there is, from which id to which, and how much each consumer has.
+/// Writes the summary form: the count, the ID range and the count per consumer.
 fn summary(groups: Groups<'_>, group: &Group, w: &mut Writer<'_>) -> Outcome {
     w.array(4);
     w.int(group.pending as i64);
@@ -161,7 +161,7 @@ fn list(
             w.array(4);
             id.reply(&mut w);
             w.bulk(groups.name_of(group.number, pending.consumer)?);
-            // What was given back is with nobody for any time.
+            // An entry released by XNACK has no idle time.
             w.int(if pending.consumer == NOBODY { -1 } else { idle_ms as i64 });
             w.int(shown(pending.deliveries));
         }

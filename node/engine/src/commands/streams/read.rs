@@ -1,6 +1,6 @@
-//! Reading what is new, by oneself or in a group.
+//! XREAD and XREADGROUP.
 //!
-//! BLOCK says only whether a client waits that finds nothing: that is not decided here.
+//! BLOCK is only validated here. The server does the blocking.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -19,37 +19,37 @@ use crate::values::stream::id::StreamId;
 use crate::values::stream::ledger::Ledger;
 use crate::values::stream::{Progress, Stream, entry};
 
-/// From where on a stream is read.
+/// The position from which a stream is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// Behind an id; for a group: of what is pending for its consumer.
+    /// After an ID. For XREADGROUP, this reads the consumer's pending entries.
     Behind(StreamId),
-    /// Behind what there is.
+    /// `$`: after the last entry.
     Last,
-    /// At the last entry that there is.
+    /// `+`: at the last entry.
     Newest,
-    /// Behind what the group was delivered.
+    /// `>`: after the group's last delivered entry.
     New,
 }
 
-/// XREAD or XREADGROUP, read.
+/// A parsed XREAD or XREADGROUP.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     /// Group and consumer.
     group: Option<(&'a [u8], &'a [u8])>,
-    /// Entries of each stream, at most.
+    /// Maximum number of entries per stream.
     pub(crate) count: u64,
-    /// What is pending for so long is taken over, if anything is.
+    /// CLAIM: minimum idle time of the pending entries to claim.
     pub(crate) claim_ms: Option<u64>,
     caps: Caps,
     no_ack: bool,
-    /// Where the keys begin, and how many there are; as many ids follow.
+    /// Index of the first key, and the number of keys. One ID per key follows them.
     keys: (usize, usize),
     argv: Argv<'a>,
 }
 
 impl<'a> Request<'a> {
-    /// Reads all but the ids.
+    /// Parses everything except the IDs.
     pub(crate) fn parse(argv: Argv<'a>, is_grouped: bool) -> Outcome<Request<'a>> {
         let (mut group, mut count, mut no_ack, mut keys) = (None, u64::MAX, false, None);
         let (mut claim_ms, mut caps, mut at) = (None, Caps::default(), 1);
@@ -126,7 +126,7 @@ impl<'a> Request<'a> {
         Ok(Request { group, count, claim_ms, caps, no_ack, keys, argv })
     }
 
-    /// From where on a stream is read, by the argument that names its key.
+    /// Returns the ID argument for the key at argument `key_at`.
     pub(crate) fn id_of(&self, key_at: usize) -> &'a [u8] {
         self.argv.get(key_at + self.keys.1).unwrap_or_default()
     }
@@ -135,7 +135,7 @@ impl<'a> Request<'a> {
         self.group
     }
 
-    /// Each stream's key, and from where on it is read.
+    /// Returns each stream's key and ID argument.
     pub(crate) fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let ((first, count), argv) = (self.keys, self.argv);
         let word = move |at: usize| argv.get(at).unwrap_or_default();
@@ -147,7 +147,7 @@ fn cap(text: &[u8], refusal: &'static str) -> Outcome<u64> {
     u64::try_from(int(text)?).ok().filter(|cap| *cap > 0).ok_or(Failure::reply(refusal))
 }
 
-/// What Redis says of a time to wait in milliseconds.
+/// Validates a timeout in milliseconds, with Redis's error messages.
 fn check_timeout(text: &[u8]) -> Outcome {
     match parse_i64(text) {
         None => Err(Failure::reply("ERR timeout is not an integer or out of range")),
@@ -156,7 +156,7 @@ fn check_timeout(text: &[u8]) -> Outcome {
     }
 }
 
-/// How long something is pending at the least.
+/// Parses the argument of CLAIM, in milliseconds.
 fn min_idle_time(text: &[u8]) -> Outcome<u64> {
     let time = parse_i64(text)
         .ok_or(Failure::reply("ERR min-idle-time is not an integer or out of range"))?;
@@ -164,7 +164,7 @@ fn min_idle_time(text: &[u8]) -> Outcome<u64> {
 }
 
 impl Start {
-    /// Reads what stands for a stream.
+    /// Parses a stream's ID argument.
     pub(crate) fn parse(id: &[u8], is_grouped: bool) -> Outcome<Start> {
         match id {
             b"$" if is_grouped => Err(Failure::reply(
@@ -185,7 +185,7 @@ impl Start {
                  <group> <consumer> option.",
             )),
             id => match StreamId::parse(id, 0)? {
-                // Redis writes `>` so.
+                // Redis represents `>` as the maximum ID.
                 StreamId::MAX if is_grouped => Ok(Start::New),
                 id => Ok(Start::Behind(id)),
             },
@@ -193,7 +193,7 @@ impl Start {
     }
 }
 
-/// Answers with streams, each a key with its entries: a map where there are such.
+/// Replies with each stream's key and entries: a map in RESP3, an array in RESP2.
 fn reply(streams: &Replies, w: &mut Writer<'_>) {
     match (streams.count, w.proto()) {
         (0, _) => return w.null_array(),
@@ -203,7 +203,7 @@ fn reply(streams: &Replies, w: &mut Writer<'_>) {
     w.raw(&streams.bytes);
 }
 
-/// Begins the answer of one stream, entries to follow.
+/// Starts one stream's reply. `count` entries must follow.
 fn begin(key: &[u8], streams: &mut Replies, count: usize) {
     let mut w = streams.next();
     if w.proto() == Proto::Resp2 {
@@ -269,7 +269,8 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
     let mut starts = Vec::with_capacity(request.keys.1);
     for (name, id) in request.streams() {
         let start = Start::parse(id, true);
-        // Where any group is missing nothing is delivered of the others. A single one is told when it is opened.
+        // With several streams, check all groups before delivering anything. A single group is
+        // checked when it is opened.
         if (request.keys.1 > 1 || start.is_err()) && !has_group(cx, name, group)? {
             return Err(no_group(name, group));
         }
@@ -282,7 +283,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
         }
         let adds = start == Start::New && !request.no_ack;
         let count = match admit_consumer(cx, (name, group, consumer), adds.into()) {
-            // The client must get the entries that are pending for it by now.
+            // The client must still get the entries that earlier streams just made pending.
             Err(Failure::Reply(_)) if streams.count > 0 => break,
             most if adds => most?.min(request.count),
             admitted => admitted.map(|_| request.count)?,
@@ -303,7 +304,7 @@ pub(crate) fn xreadgroup(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writ
                 _ => {
                     if let Some(idle_ms) = claim_ms {
                         delivery.claimed(&mut ledger, idle_ms, &mut entries)?;
-                        // What is new was never pending, nor delivered.
+                        // New entries have an idle time and a delivery count of 0.
                         delivery.count -= entries.count as u64;
                         delivery.beside = &[0, 0];
                     }
@@ -334,19 +335,20 @@ fn no_group(name: &[u8], group: &[u8]) -> Failure {
     ))
 }
 
-/// Entries on their way to a consumer.
+/// The state of one delivery to a consumer.
 struct Delivery {
     now_ms: u64,
     engine_version: u16,
     count: u64,
     caps: Caps,
     no_ack: bool,
-    /// Numbers that stand behind each entry that is new.
+    /// Extra integers appended to each new entry in the reply.
     beside: &'static [i64],
 }
 
 impl Delivery {
-    /// Those that have been pending for so long, whoever has them: the longest first.
+    /// Claims any consumer's entries that have been idle for at least `idle_ms`, longest idle
+    /// first.
     fn claimed(
         &mut self,
         ledger: &mut Ledger<'_, '_, '_>,
@@ -368,7 +370,7 @@ impl Delivery {
             }
             let stream = ledger.edit.stream()?;
             let found = stream.seek(id)?;
-            // One that was deleted stays with whoever has it.
+            // A deleted entry stays with its current consumer.
             if !found.is_there {
                 continue;
             }
@@ -386,7 +388,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Those that nobody of the group was given.
+    /// Delivers entries that are new to the group.
     fn first_time(
         &mut self,
         ledger: &mut Ledger<'_, '_, '_>,
@@ -423,7 +425,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Those that the consumer was given and has not acknowledged, behind an id.
+    /// Redelivers the consumer's pending entries after an ID.
     fn again(
         &mut self,
         ledger: &mut Ledger<'_, '_, '_>,
@@ -494,7 +496,7 @@ mod tests {
         }
         let read = "XREADGROUP GROUP g d CLAIM";
         bench.check(&[
-            // What is newer follows, as far as there is room.
+            // New entries follow, up to COUNT.
             (
                 &format!("{read} 20 COUNT 2 STREAMS s >"),
                 &format!("*1|*2|$1|s|*2|{}|{}", entry(1, ":20|:1"), entry(4, ":0|:0")),

@@ -1,4 +1,5 @@
-//! Deleting entries that groups know of: XDELEX, XACKDEL, and what XADD and XTRIM are told of it.
+//! Deleting entries that consumer groups reference: XDELEX, XACKDEL, and the related options of
+//! XADD and XTRIM.
 
 use std::collections::BTreeSet;
 
@@ -17,20 +18,20 @@ use crate::values::stream::id::StreamId;
 use crate::values::stream::ledger::Ledger;
 use crate::values::stream::readers::{Readers, forget};
 
-/// What becomes of an entry that is to be deleted, and of its deliveries.
+/// How deleting an entry treats its references in consumer groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum References {
-    /// It goes, and stays pending for whoever was delivered it.
+    /// KEEPREF: delete the entry, but leave it pending.
     #[default]
     Keep,
-    /// It goes, and all groups forget it.
+    /// DELREF: delete the entry, and remove it from every group's PEL.
     Delete,
-    /// It goes only if all groups have read and acknowledged it.
+    /// ACKED: delete the entry only if all groups have read and acknowledged it.
     Acked,
 }
 
 impl References {
-    /// What an option says.
+    /// Parses KEEPREF, DELREF or ACKED.
     pub(super) fn named(option: &[u8]) -> Option<References> {
         let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
         match () {
@@ -42,13 +43,13 @@ impl References {
     }
 }
 
-/// What is answered for an entry.
+/// The result for one ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// There is none, or it was not pending for the group.
+    /// The entry does not exist, or was not pending in the group.
     Unknown,
     Deleted,
-    /// Some group has not done with it.
+    /// Some group has not read or acknowledged the entry.
     Stays,
 }
 
@@ -92,7 +93,7 @@ impl Request {
     }
 }
 
-/// Deletes entries whose deliveries are as they shall be, and says which there were.
+/// Deletes the entries that `references` allows, and returns the result for each ID.
 fn delete(
     edit: &mut StreamEdit<'_, '_>,
     ids: &[StreamId],
@@ -120,7 +121,7 @@ fn delete(
     Ok(fates)
 }
 
-/// Answers what became of each entry, and tells whoever wants to know.
+/// Replies with each result, and emits the keyspace event.
 fn answer(cx: &WriteContext<'_>, key: &Key<'_>, fates: &[Fate], w: &mut Writer<'_>) {
     w.array(fates.len());
     for fate in fates {
@@ -168,7 +169,7 @@ pub(crate) fn xackdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     let fates = cx.change_stream(&key, Growth::Unasked, |edit| {
         let mut acked = BTreeSet::new();
         let Some(mut ledger) = Ledger::open(edit, group)? else { return Ok((Vec::new(), false)) };
-        // Where each stands among those that were pending; the second of two alike was not.
+        // Mark the IDs that were pending. A repeated ID is no longer pending the second time.
         let mut fates = vec![Fate::Unknown; ids.len()];
         for (fate, id) in fates.iter_mut().zip(&ids) {
             if let Some(pending) = ledger.pending(*id)? {
@@ -183,7 +184,7 @@ pub(crate) fn xackdel(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
         if references == References::Delete {
             forget(edit, &acked)?;
         }
-        // One that was deleted before counts as deleted.
+        // An entry that was already deleted counts as deleted.
         for (fate, id) in fates.iter_mut().zip(&ids).filter(|(fate, _)| **fate == Fate::Deleted) {
             let at = acked.binary_search(id).ok().and_then(|at| deleted.get(at));
             if at == Some(&Fate::Stays) {

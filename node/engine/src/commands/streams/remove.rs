@@ -1,4 +1,4 @@
-//! Taking entries out: by id, or from the beginning on.
+//! XDEL and XTRIM.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};
@@ -14,16 +14,16 @@ use crate::values::stream::id::{Asked, StreamId};
 use crate::values::stream::readers::{Readers, forget};
 use crate::values::stream::{Stream, StreamEdit, Totals, entry};
 
-/// Nodes that an approximate trim takes out at most, unless it is told otherwise; and entries.
+/// Default limits of an approximate trim, in nodes and in entries.
 const TRIMMED_NODES_MAX: u64 = 100;
 const TRIMMED_MAX: u64 = 1_000_000;
 
-/// Which entries stay.
+/// The entries that a trim keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kept {
-    /// The last so many.
+    /// MAXLEN: this many of the newest.
     Len(u64),
-    /// Those from an id on.
+    /// MINID: those with at least this ID.
     From(StreamId),
 }
 
@@ -31,30 +31,31 @@ enum Kept {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Trim {
     kept: Kept,
-    /// More may stay, so that whole nodes go: so many entries at most, 0 for any number.
+    /// For `~`, which removes only whole nodes: the maximum number of entries to remove, or 0 for
+    /// no limit.
     approximate: Option<u64>,
-    /// Entries of a node.
+    /// Entries per node.
     node: u64,
-    /// What becomes of deliveries.
+    /// How references in consumer groups are treated.
     references: References,
 }
 
-/// What stands before the fields of XADD, and all of XTRIM's options.
+/// The options of XADD and XTRIM.
 #[derive(Debug)]
 pub(super) struct Options {
     pub(super) trim: Option<Trim>,
-    /// No stream is made.
+    /// NOMKSTREAM.
     pub(super) is_for_existing: bool,
-    /// Where XADD names a producer, and whether it names the entry as well.
+    /// Index of XADD's producer argument, and whether an idempotency ID follows it.
     pub(super) producer: Option<(usize, bool)>,
     /// None for `*`.
     pub(super) id: Option<Asked>,
-    /// The argument behind the options: XADD's id.
+    /// Index of the first argument after the options: XADD's ID.
     pub(super) end: usize,
 }
 
 impl Options {
-    /// Reads them in Redis's order, in which their errors show.
+    /// Parses the options. Reports errors in the same order as Redis.
     pub(super) fn parse(view: &View<'_>, argv: Argv<'_>, is_xadd: bool) -> Outcome<Options> {
         let mut options =
             Options { trim: None, is_for_existing: false, producer: None, id: None, end: 2 };
@@ -168,7 +169,7 @@ impl Options {
 }
 
 impl Trim {
-    /// How many entries go.
+    /// Returns the number of entries to remove.
     fn excess(&self, stream: &Stream<'_>, totals: &Totals) -> cairn_store::Result<u64> {
         let len = stream.len();
         let excess = match self.kept {
@@ -185,13 +186,13 @@ impl Trim {
         Ok(behind.map_or(0, |behind| first + behind / self.node * self.node))
     }
 
-    /// Entries of the first node: Redis begins another one every so many.
+    /// Returns the number of entries in the first of Redis's fixed-size nodes.
     fn first_node(&self, len: u64, totals: &Totals) -> u64 {
         self.node - totals.added.wrapping_sub(len) % self.node
     }
 
-    /// Which entries go where groups are asked, by place. Redis looks at each then, and no node goes as a
-    /// whole; `~` only has it stop before a node with which more might go than it may take.
+    /// Selects the entries to remove with DELREF or ACKED. Redis then checks each entry instead of
+    /// dropping whole nodes, and `~` only makes it stop before a node that could exceed LIMIT.
     fn chosen(&self, stream: &Stream<'_>, totals: &Totals) -> cairn_store::Result<Chosen> {
         let len = stream.len();
         let (end, most) = match self.kept {
@@ -227,21 +228,21 @@ impl Trim {
     }
 }
 
-/// Single entries that a trim takes out.
+/// The individual entries that a trim removes.
 #[derive(Default)]
 struct Chosen {
     places: Vec<u64>,
     ids: Vec<StreamId>,
 }
 
-/// How many entries XADD or XTRIM would take out by looking at each of them; 0 where it looks at none.
+/// Estimates how many entries XADD or XTRIM would remove individually. Returns 0 for a bulk trim.
 pub(crate) fn trimmed_entries(
     view: &View<'_>,
     stream: &Stream<'_>,
     argv: Argv<'_>,
     is_xadd: bool,
 ) -> u64 {
-    // What is wrong the command itself tells.
+    // The command itself reports parse errors.
     let trim = Options::parse(view, argv, is_xadd).ok().and_then(|options| options.trim);
     let Some(trim) = trim.filter(|trim| trim.references != References::Keep) else { return 0 };
     match trim.kept {
@@ -250,7 +251,7 @@ pub(crate) fn trimmed_entries(
     }
 }
 
-/// Trims a stream; says how many entries went.
+/// Trims a stream, and returns the number of entries removed.
 pub(super) fn trim(
     edit: &mut StreamEdit<'_, '_>,
     totals: &Totals,

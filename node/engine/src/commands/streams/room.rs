@@ -1,13 +1,14 @@
-//! The room of consumers and pending entries under a family's limit. A full family still delivers, within its grace.
+//! Quota checks for consumers and pending entries. A family at its memory limit still delivers,
+//! within a grace allowance.
 
 use crate::base::failure::Outcome;
 use crate::keyspace::WriteContext;
 
-/// A pending entry takes so much at most, and so does a consumer beside its name.
+/// Upper bound on the size of a pending entry, or of a consumer excluding its name.
 const PENDING_BYTES: u64 = 160;
 
-/// How many entries of a stream may become pending for a consumer. The command is refused if they are fewer than
-/// `least`, or if the consumer is new and does not fit.
+/// Returns how many entries may become pending for a consumer. Fails if that is fewer than `least`,
+/// or if the consumer is new and does not fit.
 pub(super) fn admit_consumer(
     cx: &mut WriteContext<'_>,
     (key, group, consumer): (&[u8], &[u8], &[u8]),
@@ -29,7 +30,7 @@ pub(super) fn admit_consumer(
     most.filter(|most| *most >= least).ok_or_else(|| gauge.refusal().into())
 }
 
-/// Makes sure that so many entries may become pending for nobody.
+/// Checks that `count` unowned pending entries fit.
 pub(super) fn admit_pending(cx: &WriteContext<'_>, count: usize) -> Outcome {
     cx.admit_growth(cx.db, count as u64 * PENDING_BYTES)
 }

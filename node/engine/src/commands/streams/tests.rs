@@ -1,4 +1,4 @@
-//! Streams, spoken to as a client would.
+//! Tests of the stream commands.
 
 use cairn_protocol::resp::Proto;
 
@@ -11,7 +11,7 @@ const NOT_GREATER: &str =
     "-ERR The ID specified in XADD is equal or smaller than the target stream top item";
 const LAST: &str = "18446744073709551615-18446744073709551615";
 
-/// Entries 1-0, 2-0 ... of a stream `s`, with a field that is as long as `len` says.
+/// Creates a stream `s` with entries 1-0, 2-0 ..., each with a value of `len` bytes.
 fn filled(entries: u64, len: usize) -> Bench {
     let mut bench = Bench::new();
     let value = "v".repeat(len);
@@ -45,7 +45,7 @@ fn ids_rise() {
         ("XADD u NOMKSTREAM * f v", "$-1"),
         ("EXISTS u", ":0"),
     ]);
-    // A clock that was set back gives no id twice.
+    // IDs stay unique when the clock goes back.
     bench.check(&[("XADD u 99999999999999-7 f v", "$16|99999999999999-7")]);
     bench.check(&[("XADD u * f v", "$16|99999999999999-8")]);
 }
@@ -376,7 +376,7 @@ fn a_stream_forgets_the_oldest_ids_of_its_producers() {
         let added = ["1", "2", "3", "2", "1", "3", "2"].map(|id| add(producer, id));
         assert_eq!(added, [true, true, true, false, true, false, true], "{}", producer.len());
     }
-    // A producer that sends no more is forgotten while others send.
+    // An idle producer expires while others send.
     (0..50).for_each(|number| assert!(add(&format!("once:{number}"), "1")));
     bench.advance_ms(100_000);
     for number in 0..200 {
@@ -433,14 +433,15 @@ fn names_of_groups_and_consumers_are_served_up_to_their_limit() {
 
 const TOO_LONG: &str = "-ERR a name of 15001 bytes is longer than the 15000 allowed";
 
-/// Restores what is dumped of `s` as `copy`.
+/// Dumps `s` and restores it as `copy`.
 fn restored_copy(bench: &mut Bench) -> Vec<u8> {
     let dumped = bench.run(&[b"DUMP", b"s"]);
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a line") + 1;
     bench.run(&[b"RESTORE", b"copy", b"0", &dumped[start..dumped.len() - 2]])
 }
 
-/// The third engine stopped at a consumer's long name, so its log may end with one. What it refused stays refused.
+/// Engine version 3 halted on a long consumer name, so its log may end with one. Names that it
+/// rejected must still be rejected.
 #[test]
 fn long_names_in_an_older_log_replay() {
     let mut bench = Bench::before_the_switch();

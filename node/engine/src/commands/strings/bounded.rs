@@ -21,17 +21,17 @@ enum By {
     Float(LongDouble),
 }
 
-/// Each may be given once.
+/// The options of INCREX. Each may be given once.
 #[derive(Default)]
 struct Options<'a> {
     by: Option<By>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
-    /// What would be out of bounds becomes the bound, and is not refused.
+    /// SATURATE: clamp an out-of-bounds result instead of skipping the increment.
     saturates: bool,
     expire: Option<(Time, &'a [u8])>,
     persists: bool,
-    /// Only a number without a deadline gets one.
+    /// ENX: set a TTL only if the key has none.
     keeps_deadline: bool,
 }
 
@@ -85,7 +85,7 @@ impl<'a> Options<'a> {
         self.expire.is_some()
     }
 
-    /// The bounds: the least and the greatest number where none is given.
+    /// Parses LBOUND and UBOUND, which default to `least` and `greatest`.
     fn bounds<T>(
         &self,
         parse: fn(&[u8]) -> Option<T>,
@@ -98,7 +98,7 @@ impl<'a> Options<'a> {
         Ok((lower, upper))
     }
 
-    /// The deadline that a time gives, once the bounds have been found to make sense.
+    /// Checks that the bounds are ordered and ENX is valid, then returns the expiry time.
     fn deadline(&self, is_bounded: bool, now_ms: u64) -> Outcome<Option<u64>> {
         if !is_bounded {
             return Err(Failure::reply("ERR LBOUND can't be greater than UBOUND"));
@@ -166,7 +166,7 @@ fn add_int(
         w.int(0);
         return Ok(());
     }
-    // It lies between two bounds of 64 bits.
+    // It was clamped to 64-bit bounds.
     let new = within as i64;
     let applied = new.checked_sub(old);
     let applied = applied.ok_or(Failure::reply("ERR applied increment would overflow"))?;
@@ -205,7 +205,7 @@ fn add_float(
     if let LongDouble::Infinite { .. } = old {
         return Err(Failure::reply("ERR value cannot be Infinity"));
     }
-    // A sum beyond all numbers is out of any bounds, also infinite ones.
+    // An overflowing sum is out of bounds, even if they are infinite.
     let sum = old.add(increment);
     let is_below = |sum: LongDouble| sum.compare(lower).is_lt();
     let is_above = |sum: LongDouble| sum.compare(upper).is_gt();
@@ -235,7 +235,7 @@ fn add_float(
     Ok(())
 }
 
-/// Stores the number, and tells what becomes of its deadline.
+/// Stores the number, and emits events for TTL changes.
 fn put(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,
@@ -322,7 +322,7 @@ mod tests {
             ("SET f 1e4932", "+OK"),
             ("STRLEN f", ":6"),
         ]);
-        // Beyond the greatest number there is none: the text has all its digits.
+        // Saturates at the largest long double, which is printed in full.
         bench.run(&[b"INCREX", b"f", b"BYFLOAT", b"1e4932", b"SATURATE"]);
         bench.check(&[("STRLEN f", ":4933"), ("GETRANGE f 0 9", "$10|1189731495")]);
         bench.speak(Proto::Resp3);

@@ -1,4 +1,4 @@
-//! Writes that depend on the value that is there: DELEX, DELIFEQ, and the conditions of DELEX and SET.
+//! Writes conditional on the current value: DELEX, DELIFEQ, and the conditions of SET.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::newer::COMPARISONS;
@@ -10,19 +10,19 @@ use crate::base::failure::{Failure, Outcome};
 use crate::keyspace::WriteContext;
 use crate::values::{digest, string};
 
-/// Bytes of long values that are compared at once.
+/// Chunk size for comparing large values.
 const PIECE_BYTES: u64 = 256 << 10;
 
 /// IFEQ, IFNE, IFDEQ or IFDNE with its argument.
 pub(super) struct Comparison<'a> {
     word: &'static str,
     argument: &'a [u8],
-    /// Where the argument stands: it may have been staged.
+    /// The argument's index, needed if it was staged.
     position: usize,
 }
 
 impl<'a> Comparison<'a> {
-    /// Takes one of them if it stands next.
+    /// Parses a comparison if one is next.
     pub(super) fn take(args: &mut Args<'a>) -> Option<Comparison<'a>> {
         COMPARISONS.into_iter().find_map(|word| {
             let argument = args.keyword_with_value(word)?;
@@ -35,12 +35,12 @@ impl<'a> Comparison<'a> {
         self.word == other.word
     }
 
-    /// Whether it wants the value or digest that its argument is, and no other.
+    /// Returns whether this tests for equality.
     fn wants_same(&self) -> bool {
         matches!(self.word, "IFEQ" | "IFDEQ")
     }
 
-    /// Whether the key holds what is wanted; one that does not exist holds something else than any value.
+    /// Evaluates the condition. A missing key is unequal to every value.
     pub(super) fn holds(&self, cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome<bool> {
         let is_staged = cx.staged.is_some_and(|op| op.staged(self.position).is_some());
         let is_same = cx.find_in(cx.db, key, |view, record| {
@@ -166,7 +166,7 @@ mod tests {
         let mut bench = Bench::new();
         bench.check(&[
             ("SET s v", "+OK"),
-            // What is said of the key counts as well, where it stands behind.
+            // A trailing NX or XX applies too.
             ("SET s a IFEQ v NX", "$-1"),
             ("SET s a IFNE v XX", "$-1"),
             ("SET s a IFEQ v XX", "+OK"),
@@ -234,7 +234,7 @@ mod tests {
         bench.run(&[b"SET", b"s", &long]);
         assert_eq!(bench.run(&[b"DIGEST", b"s"]), b"$16\r\n293afa13cbf0d7d6\r\n");
         assert_eq!(bench.run(&[b"DELIFEQ", b"s", &other]), b":0\r\n");
-        // A long argument comes before its command, which names it.
+        // Large arguments are staged before their command.
         bench.stage(7, &other);
         let set: &[&[u8]] = &[b"SET", b"s", b"v", b"IFEQ", &other];
         assert_eq!(bench.run_staged(set, &[(4, 7)]), b"$-1\r\n");

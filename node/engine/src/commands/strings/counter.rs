@@ -1,4 +1,4 @@
-//! Strings that are numbers.
+//! INCR, DECR and their variants.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::{IntText, parse_i64};
@@ -68,9 +68,9 @@ pub(crate) fn incrbyfloat(
     Ok(())
 }
 
-/// The number that a string is.
+/// Parses a string value as a float.
 pub(super) fn float(record: &Record<'_>) -> Outcome<LongDouble> {
-    // No text that parses is stored in chunks: there is nothing to copy but what is refused.
+    // Reject oversized values before copying them. A valid number is never stored in chunks.
     if record.value().len() > LongDouble::TEXT_BYTES_MAX as u64 {
         return Err(WireError::NotFloat.into());
     }

@@ -42,19 +42,19 @@ pub(crate) fn setrange(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer
     Ok(())
 }
 
-/// A string up to so long is copied when it is looked at, and written whole: so its key is sought once less.
+/// A string up to this length is copied on lookup and rewritten whole, which saves a second lookup.
 const SHORT_BYTES: usize = 256;
 
-/// What a string takes; nothing when the key is absent.
+/// A string's state before an edit. The default represents a missing key.
 #[derive(Clone, Copy, Default)]
 pub(in crate::commands) struct Stored {
     pub(in crate::commands) len: u64,
     deadline_ms: Option<u64>,
-    /// The string itself, if it is there and short.
+    /// A copy of the value, if it is small.
     short: Option<[u8; SHORT_BYTES]>,
     /// Bytes of content, as the store counts them.
     bytes: u64,
-    /// Whether its encoding is the one that edits leave.
+    /// Whether the encoding is already `raw`, as it is after any edit.
     pub(in crate::commands) is_raw: bool,
 }
 
@@ -75,7 +75,7 @@ impl Stored {
         })
     }
 
-    /// What the string counts as beyond what it does now, once it has `len` bytes.
+    /// Returns the increase in accounted size if the string grows to `len` bytes.
     pub(in crate::commands) fn growth(self, key: &Key<'_>, len: u64) -> u64 {
         Store::cost(key.bytes.len(), len).saturating_sub(self.bytes)
     }
@@ -85,7 +85,7 @@ fn stored(cx: &mut WriteContext<'_>, key: &Key<'_>) -> Outcome<Option<Stored>> {
     cx.find(key, Stored::of)
 }
 
-/// Writes into the string at the key, which is made when there is none; returns its length.
+/// Writes `value` at `offset`, creating the string if needed. Returns the new length.
 pub(in crate::commands) fn write_at(
     cx: &mut WriteContext<'_>,
     key: &Key<'_>,

@@ -1,4 +1,4 @@
-//! LCS: what two strings have in common.
+//! LCS: the longest common subsequence of two strings.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ fn text<'a>(record: &Option<Record<'a>>) -> Outcome<Cow<'a, [u8]>> {
     record.as_ref().map_or(Ok(Cow::Borrowed(&[][..])), string::bytes)
 }
 
-/// The product of the lengths bounds memory, and time too; Redis refuses by the same figure.
+/// Limits the product of the lengths, which bounds memory and time. Redis has the same limit.
 fn check_memory(a: &Option<Record<'_>>, b: &Option<Record<'_>>) -> Outcome {
     let len = |record: &Option<Record<'_>>| record.as_ref().map_or(0, |r| r.value().len());
     if lcs::table_bytes(len(a), len(b)) > string::LEN_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Many strings at once.
+//! MGET, MSET, MSETNX and MSETEX.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};
@@ -98,13 +98,13 @@ fn check_pairs(argv: Argv<'_>, command: CommandId) -> Outcome {
     }
 }
 
-/// How long keys live.
+/// The TTL to set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lifetime {
     Endless,
-    /// Until then; they are gone at once if that has passed.
+    /// An expiry time. If it is in the past, the keys are deleted.
     Until(u64),
-    /// As long as before.
+    /// KEEPTTL.
     Kept,
 }
 
@@ -113,7 +113,7 @@ fn pairs(argv: Argv<'_>) -> impl ExactSizeIterator<Item = usize> + Clone {
     (1..argv.len()).step_by(2)
 }
 
-/// Sets all pairs or none: whatever the store could refuse is found before the first is written.
+/// Sets the pairs atomically: all checks run before the first write.
 fn set_pairs(
     cx: &mut WriteContext<'_>,
     argv: Argv<'_>,

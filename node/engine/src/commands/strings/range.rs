@@ -61,10 +61,10 @@ pub(crate) fn getrange(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<
     cx.reply_with(&record, clamp(start, end, record.value().len()), w)
 }
 
-/// The bytes that inclusive, possibly negative positions mean in a string of `len` bytes.
+/// Converts inclusive, possibly negative indexes to a byte range in a string of `len` bytes.
 fn clamp(start: i64, end: i64, len: u64) -> Range<u64> {
-    // Positions before the beginning are the beginning, so without this "-1 -5" of a short
-    // string would come out as its first byte.
+    // Indexes are clamped to the start, so without this case "-1 -5" on a short string would select
+    // its first byte.
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }

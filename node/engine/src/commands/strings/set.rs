@@ -1,4 +1,4 @@
-//! SET and its family: replacing a whole value, with the options that decide whether and how long.
+//! SET and its variants, with their condition and TTL options.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{Args, CommandId};
@@ -109,7 +109,7 @@ pub(crate) fn getex(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<'_
     if !reply_value(cx, &key, w)? {
         return Ok(());
     }
-    // A missing key is answered before a time that makes no sense is refused, as in Redis.
+    // As in Redis, a missing key replies null even if the time is invalid.
     match options.deadline(cx.now_ms, CommandId::GetEx)? {
         Some(deadline) => cx.set_deadline(&key, Some(deadline)),
         None if options.persist => clear_deadline(cx, &key),
@@ -136,7 +136,7 @@ fn reply_value(cx: &mut WriteContext<'_>, key: &Key<'_>, w: &mut Writer<'_>) -> 
     Ok(found.is_some())
 }
 
-/// Whose options are being read.
+/// The command whose options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Accepts {
     Set,
@@ -163,14 +163,13 @@ const EXPIRES: [(&str, Time); 4] = [
     ("PXAT", Time::UNIX_MILLISECONDS),
 ];
 
-/// Takes a time at which a key expires, if one stands next.
+/// Parses EX, PX, EXAT or PXAT if one is next.
 pub(super) fn take_time<'a>(args: &mut Args<'a>) -> Option<(Time, &'a [u8])> {
     EXPIRES.into_iter().find_map(|(word, time)| Some((time, args.keyword_with_value(word)?)))
 }
 
 impl<'a> Options<'a> {
-    /// Options in any order; one that contradicts an earlier one is a syntax error, one that is
-    /// repeated is not.
+    /// Parses options in any order. Conflicting options are a syntax error; repeated ones are not.
     pub(super) fn parse(mut args: Args<'a>, accepts: Accepts) -> Outcome<Options<'a>> {
         let mut options = Options::default();
         while !args.is_empty() {

@@ -1,4 +1,4 @@
-//! Reading a vector set by names.
+//! Vector set reads other than similarity search.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -117,7 +117,7 @@ pub(crate) fn vrandmember(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writ
         if repeats { check_repeats(wanted).map(|()| wanted)? } else { wanted.min(set.len()) };
     cx.may_take(drawn)?;
     count.is_some().then(|| w.array(drawn as usize));
-    // A shuffle of all numbers, of which only the changed places are kept.
+    // Sparse Fisher-Yates shuffle: only the swapped positions are stored.
     let (mut draws, mut swapped, start) = (Draws::new(cx.seed), BTreeMap::new(), w.position());
     for at in 0..drawn {
         let left = set.len() - if repeats { 0 } else { at };

@@ -52,14 +52,14 @@ fn numbers(args: &mut Args<'_>) -> Outcome<Vec<f32>> {
     numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(invalid_vector)
 }
 
-/// Takes an option with a whole number, if it stands there.
+/// Parses `option` and its integer value, if it is next.
 fn bounded(args: &mut Args<'_>, option: &str, range: RangeInclusive<u64>) -> Outcome<Option<u64>> {
     let Some(text) = args.keyword_with_value(option) else { return Ok(None) };
     let number = parse_u64(text).filter(|number| range.contains(number));
     number.map(Some).ok_or_else(|| Failure::text(format!("ERR invalid {option}")))
 }
 
-/// The vector that a set makes of a client's numbers.
+/// Encodes a client's vector in the set's format.
 fn encode(format: Format, numbers: &[f32], reduces: bool) -> Outcome<Vec<u8>> {
     let (given, input) = (numbers.len(), format.input_dimensions);
     let vector = match reduces {

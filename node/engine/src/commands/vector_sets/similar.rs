@@ -17,7 +17,7 @@ use crate::values::vectors::EFFORT_USUAL;
 struct Options<'a> {
     count: Option<u64>,
     effort: Option<u64>,
-    /// The most by which a score may be below 1.
+    /// EPSILON: return only scores of at least 1 minus this.
     epsilon: Option<f64>,
     condition: Option<Condition<'a>>,
     is_exact: bool,
@@ -128,7 +128,8 @@ pub(crate) fn vsim(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>)
     options.reply(cx, &set, &options.search(cx, &set, &vector)?, w)
 }
 
-/// VLINKS key element [WITHSCORES]. There is no graph, so one level has the M nearest.
+/// VLINKS key element [WITHSCORES]. There is no HNSW graph, so this reports one level with the M
+/// nearest neighbours.
 pub(crate) fn vlinks(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outcome {
     let mut args = Args::new(argv, 3);
     let with_scores = args.keyword("WITHSCORES");

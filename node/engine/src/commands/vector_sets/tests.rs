@@ -1,4 +1,4 @@
-//! Vector sets against Redis's recorded replies, and where they are large, full, copied and merged.
+//! Tests of vector sets: Redis's recorded replies, large sets, OOM, copies and merges.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn ask(bench: &mut Bench, line: &str) -> Value {
     read(&mut &bench.run_line(line)[..])
 }
 
-/// Whether two replies are the same, as the README of the recording means that.
+/// Compares two replies by the rules in the recording's README.
 fn agree(ours: &Value, theirs: &Value) -> bool {
     match (ours, theirs) {
         _ if theirs.get("?").or(theirs.get("b64")).is_some() => ours.get("-").is_none(),

@@ -1,4 +1,4 @@
-//! Giving members scores.
+//! ZADD and ZINCRBY.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -20,7 +20,7 @@ pub(crate) fn zincrby(cx: &mut WriteContext<'_>, argv: Argv<'_>, w: &mut Writer<
     add(cx, argv, Options { incr: true, ..Options::default() }, w)
 }
 
-/// Which members to touch, and how.
+/// The options of ZADD.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Options {
     pub(crate) nx: bool,
@@ -69,7 +69,7 @@ impl Options {
         Ok(())
     }
 
-    /// What to do with a member of score `old`, or with what is no member yet.
+    /// Decides what to do with a member. `old` is its score, or `None` if it is new.
     fn decide(&self, old: Option<f64>, given: f64) -> Outcome<Decision> {
         let Some(old) = old else {
             return Ok(if self.xx { Decision::Skip } else { Decision::Add(given) });
@@ -91,13 +91,13 @@ impl Options {
 enum Decision {
     /// The options exclude it.
     Skip,
-    /// It has this score.
+    /// The member already has this score.
     Keep(f64),
     Add(f64),
     Update(f64),
 }
 
-/// What came of a command.
+/// The result of a ZADD.
 #[derive(Default)]
 struct Tally {
     added: i64,
@@ -123,7 +123,7 @@ fn add(cx: &mut WriteContext<'_>, argv: Argv<'_>, options: Options, w: &mut Writ
     add_scored(cx, &argv[1], options, &pairs, w)
 }
 
-/// Gives members of the sorted set at a key these scores, as far as the options allow it.
+/// Adds or updates members of the sorted set at `key`, subject to `options`.
 pub(crate) fn add_scored(
     cx: &mut WriteContext<'_>,
     key: &[u8],
@@ -293,7 +293,7 @@ mod tests {
             (&format!("ZREM l {too_long}"), ":1"),
             ("OBJECT ENCODING l", "$8|skiplist"),
         ]);
-        // So many arguments change it, whatever they add.
+        // The argument count alone changes the encoding.
         let many = " 1 a".repeat(129);
         bench.check(&[
             ("ZADD h 1 a", ":1"),

@@ -84,13 +84,13 @@ enum Operation {
     Difference,
 }
 
-/// What becomes of the scores of a member of several sets.
+/// How a member's scores from several sets are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
     Min,
     Max,
-    /// How many of the sets have the member, each counting as much as its weight.
+    /// The sum of the weights of the sets that contain the member.
     Count,
 }
 
@@ -123,7 +123,7 @@ impl Aggregate {
     }
 }
 
-/// Infinities of both signs add up to 0, and so many times none is 0.
+/// Maps NaN, from `inf + -inf` or `inf * 0`, to 0.
 fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -182,7 +182,7 @@ impl<'a> Input<'a> {
         if self.is_counted { self.weight } else { score * self.weight }
     }
 
-    /// Visits all members with their scores times the weight, until `each` says `false`.
+    /// Calls `each` with every member and its weighted score, until it returns `false`.
     fn for_each(&self, each: &mut dyn FnMut(&[u8], f64) -> Outcome<bool>) -> Outcome {
         match &self.source {
             Source::Nothing => Ok(()),
@@ -201,7 +201,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// The keys of a command that counts them at argument `count_at`.
+/// Returns the keys of a command whose `numkeys` is at argument `count_at`.
 fn names(argv: Argv<'_>, count_at: usize, command: CommandId) -> Outcome<Names<'_>> {
     let count = Args::new(argv, count_at).int()?;
     if count < 1 {
@@ -244,7 +244,7 @@ fn inputs_to_read<'a>(cx: &mut ReadContext<'a>, names: Names<'_>) -> Outcome<Vec
     Ok(inputs)
 }
 
-/// What follows the keys.
+/// The options after the keys.
 struct Options {
     aggregate: Aggregate,
     with_scores: bool,
@@ -309,7 +309,7 @@ fn store(
 ) -> Outcome {
     let names = names(argv, 2, command)?;
     for name in names.iter() {
-        // What has expired goes before anything is read, since nothing may go while it is.
+        // Delete expired keys first: nothing can be deleted while the inputs are read.
         let key = cx.key(name);
         cx.read(&key, |_| Ok(()))?;
     }
@@ -359,7 +359,7 @@ fn combine(
     }
 }
 
-/// The smallest first, as Redis has it: sums of doubles depend on their order.
+/// Sorts smallest first, as Redis does: floating-point sums depend on the order.
 fn sort_by_len(inputs: &mut [Input<'_>]) {
     inputs.sort_by_key(Input::len);
 }
@@ -387,7 +387,7 @@ fn unite(inputs: &[Input<'_>], aggregate: Aggregate) -> Outcome<Vec<Member>> {
     Ok(members)
 }
 
-/// Shows `visit` the members of all inputs, until it says `false`.
+/// Calls `visit` for each member of the intersection, until it returns `false`.
 fn intersect(
     inputs: &[Input<'_>],
     aggregate: Aggregate,

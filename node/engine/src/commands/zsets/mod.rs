@@ -53,7 +53,7 @@ impl RankRange {
         }
     }
 
-    /// The ranks within a set of `len` members, both ends of the range included.
+    /// Converts the inclusive ranks to a range in a set of `len` members.
     pub(crate) fn span(self, len: u64) -> Range<u64> {
         let len = i64::try_from(len).unwrap_or(i64::MAX);
         let from_start = |rank: i64| if rank < 0 { len + rank } else { rank };
@@ -74,7 +74,7 @@ fn begin_members(count: u64, with_scores: bool, w: &mut Writer<'_>) {
     w.array(count as usize * if flat { 2 } else { 1 });
 }
 
-/// A member of a reply: with its score, a pair in RESP3, two elements in RESP2.
+/// Writes one member. With its score, that is a pair in RESP3 and two elements in RESP2.
 fn reply_member(name: &[u8], score: f64, with_scores: bool, w: &mut Writer<'_>) {
     if with_scores && w.proto() == Proto::Resp3 {
         w.array(2);

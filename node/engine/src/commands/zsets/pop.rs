@@ -1,4 +1,4 @@
-//! Taking the lowest or the highest members out.
+//! ZPOPMIN, ZPOPMAX and ZMPOP.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -18,7 +18,7 @@ enum End {
     Highest,
 }
 
-/// What a reply looks like.
+/// The structure of the reply.
 #[derive(Clone, Copy)]
 enum Shape<'a> {
     /// Members and scores in turn.
@@ -90,8 +90,8 @@ fn positive(text: &[u8]) -> Option<u64> {
     parse_i64(text).and_then(|value| u64::try_from(value).ok()).filter(|&value| value > 0)
 }
 
-/// Takes up to `count` members out of one end and replies with them; `false`, and nothing is
-/// written, when there is no such key.
+/// Pops up to `count` members and replies with them. Returns `false`, without replying, if the key
+/// does not exist.
 fn pop(
     cx: &mut WriteContext<'_>,
     name: &[u8],

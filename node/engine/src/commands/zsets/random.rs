@@ -1,4 +1,4 @@
-//! Members drawn by the seed.
+//! ZRANDMEMBER, driven by the operation's seed.
 
 use std::collections::BTreeSet;
 
@@ -56,8 +56,8 @@ fn several(cx: &mut ReadContext<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Outc
     let mut draws = Draws::new(cx.seed);
     let mut seen = BTreeSet::new();
     for nth in 0..wanted {
-        // Floyd's choice: each of the ranks that may be drawn so far, or the one that has just
-        // become possible when it has been drawn before.
+        // Floyd's sampling algorithm: draw from a range that grows by one each time, and take its
+        // newest rank on a duplicate.
         let rank = if repeats {
             draws.below(set.len())
         } else {

@@ -79,7 +79,7 @@ pub(crate) fn zrangestore(
     Ok(())
 }
 
-/// What the ends of a range are.
+/// The type of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
     Rank,
@@ -87,7 +87,7 @@ enum By {
     Lex,
 }
 
-/// What of a query the command's name says; the rest are options.
+/// The parts of a query that the command name implies. Options supply the rest.
 #[derive(Debug, Clone, Copy)]
 struct Form {
     by: Option<By>,
@@ -108,14 +108,14 @@ enum Ends<'a> {
     Lex(LexRange<'a>),
 }
 
-/// Members to leave out at the start, and how many to take: all when negative.
+/// LIMIT: members to skip and to return. A negative count means all.
 #[derive(Debug, Clone, Copy)]
 struct Limit {
     offset: i64,
     count: i64,
 }
 
-/// Which members are asked for.
+/// A parsed range query.
 #[derive(Debug)]
 struct Query<'a> {
     ends: Ends<'a>,
@@ -125,7 +125,7 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Reads the ends at argument `first`, and what follows them.
+    /// Parses the bounds at argument `first`, and the options after them.
     fn parse(argv: Argv<'a>, first: usize, form: Form) -> Outcome<Query<'a>> {
         let Form { mut by, mut reverse, store } = form;
         let (mut limit, mut with_scores) = (Limit { offset: 0, count: -1 }, false);
@@ -169,9 +169,9 @@ impl<'a> Query<'a> {
         Ok(Query { ends, reverse, limit, with_scores })
     }
 
-    /// Gives members, the lowest first, the scores that they have in a new set. Redis adds one after the other, to a
-    /// listpack while that takes them, which makes a negative zero a zero. A range of ranks says before how many
-    /// will come.
+    /// Normalizes negative zeros in `members` (ascending) as Redis would. It inserts them one by
+    /// one into a listpack, which stores -0 as 0, until the set is converted. For a rank range it
+    /// knows the size in advance and may skip the listpack.
     fn add_to_new(&self, members: &mut [Member], limit: Listpack) {
         let is_known = matches!(self.ends, Ends::Rank(_));
         if is_known && members.len() as u64 > limit.entries {
@@ -201,13 +201,13 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Redis takes BYLEX and BYSCORE once, and only where the name has not said it.
+/// Redis accepts BYLEX or BYSCORE only once, and only if the command does not imply the range type.
 fn by_is_open(form: Form, by: Option<By>) -> bool {
     form.by.is_none() && by.is_none()
 }
 
 impl Limit {
-    /// The part of a span, whose start is its end with `reverse`.
+    /// Applies the limit to `span`, from its end if `reverse` is set.
     fn of(self, span: Range<u64>, reverse: bool) -> Range<u64> {
         let len = span.end - span.start;
         let Ok(offset) = u64::try_from(self.offset) else { return span.start..span.start };
@@ -355,7 +355,7 @@ mod tests {
         ]);
     }
 
-    /// As redis-server 7.0 answers them.
+    /// Expected replies are from redis-server 7.0.
     #[test]
     fn a_stored_range_has_the_zeros_of_a_set_that_grows() {
         let mut bench = Bench::new();

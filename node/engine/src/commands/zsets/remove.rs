@@ -1,4 +1,4 @@
-//! Taking members out.
+//! ZREM and the ZREMRANGEBY commands.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Going through the members of a sorted set in steps.
+//! ZSCAN.
 
 use cairn_protocol::command::Args;
 use cairn_protocol::resp::{Argv, Writer};

@@ -39,7 +39,7 @@ struct Decoder<'a> {
     mark: &'a Table,
     text: &'a [u8],
     at: usize,
-    /// Values that were read since the host was asked last.
+    /// Values read since the host was last polled.
     unasked: usize,
 }
 
@@ -58,11 +58,11 @@ enum Token<'a> {
     Wrong(&'static str),
 }
 
-/// A token and where it is, or where it went wrong.
+/// A token and its offset. For an invalid token, the offset of the error.
 type Placed<'a> = (usize, Token<'a>);
 
 impl<'a> Decoder<'a> {
-    /// The byte at `at`; C finds a NUL behind the last.
+    /// Returns the byte at `at`, or NUL past the end, as in C.
     fn byte(&self, at: usize) -> u8 {
         self.text.get(at).copied().unwrap_or(0)
     }
@@ -167,7 +167,7 @@ impl<'a> Decoder<'a> {
         (start, Token::String(Cow::Owned(out)))
     }
 
-    /// The character of `\uXXXX`, or of two of them that belong together; and their length.
+    /// Decodes `\uXXXX` or a surrogate pair. Returns the character and the length of the escape.
     fn unicode(&self) -> Option<(char, usize)> {
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 4)?;
@@ -229,7 +229,7 @@ impl<'a> Decoder<'a> {
             token = self.next();
             let value = self.value(token, depth)?;
             match std::str::from_utf8(&name) {
-                // mlua hands these to Lua without a detour.
+                // mlua has a fast path for `str` keys.
                 Ok(name) => table.raw_set(name, value)?,
                 Err(_) => table.raw_set(self.lua.create_string(name)?, value)?,
             }
@@ -270,7 +270,8 @@ fn number<'a>(text: &[u8]) -> (usize, Token<'a>) {
     }
 }
 
-/// What `strtod` reads and JSON does not have: a plus sign, leading zeros, hexadecimal, `inf`, `nan`.
+/// Detects numbers that `strtod` accepts but JSON does not: a plus sign, leading zeros,
+/// hexadecimal, `inf`, `nan`.
 fn is_invalid(text: &[u8]) -> bool {
     let text = match text {
         [b'+', ..] => return true,

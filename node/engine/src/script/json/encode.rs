@@ -22,11 +22,11 @@ struct Encoder<'a> {
     settings: Settings,
     mark: &'a Table,
     out: Vec<u8>,
-    /// Values that were written since the host was asked last.
+    /// Values written since the host was last polled.
     unasked: usize,
 }
 
-/// What a table is to JSON.
+/// The JSON type of a table.
 enum Shape {
     Object,
     List(usize),
@@ -133,7 +133,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// A list has only whole numbers from 1 on for its keys, and not too many holes.
+    /// A table is an array if all its keys are positive integers and it is not too sparse.
     fn shape(&mut self, table: &Table) -> mlua::Result<Shape> {
         let (mut last, mut elements, mut object) = (0_f64, 0_usize, false);
         let all = table.for_each(|key: Value, _: bool| {
@@ -145,7 +145,7 @@ impl Encoder<'_> {
                 }
                 _ => {
                     object = true;
-                    // To leave early; nobody sees it.
+                    // A dummy error to stop the iteration.
                     Err(mlua::Error::StackError)
                 }
             }

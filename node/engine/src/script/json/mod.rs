@@ -11,17 +11,17 @@ use parking_lot::Mutex;
 use super::context::Context;
 use super::native::{Call, native};
 
-/// Arrays and objects within each other, whatever a script sets. Each takes some of the stack.
+/// Hard limit on nesting depth, regardless of the settings. Bounds stack use.
 const MAX_DEPTH: usize = 1000;
 
 /// The settings of one module. As in Redis, they outlast the script that changes them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
-    /// Write lists with many holes as objects, and do not refuse them.
+    /// Encode excessively sparse arrays as objects instead of failing.
     sparse_as_object: bool,
-    /// A list has many holes when its last index is more than so many times its elements,
+    /// An array is excessively sparse if its last index exceeds this multiple of its element count.
     sparse_ratio: i32,
-    /// and above this.
+    /// An array whose last index is at most this is never excessively sparse.
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
@@ -29,11 +29,11 @@ pub(super) struct Settings {
     keep_buffer: bool,
     encode_invalid: InvalidNumbers,
     decode_invalid: bool,
-    /// Lists are marked when they are read, so that they are written as lists even when empty.
+    /// Mark decoded arrays, so that they are encoded as arrays even when empty.
     mark_lists: bool,
 }
 
-/// What becomes of infinities and NaN.
+/// How infinities and NaN are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InvalidNumbers {
     Refused,
@@ -59,13 +59,14 @@ impl Default for Settings {
 }
 
 pub(super) fn library(lua: &Lua, context: &Arc<Context>) -> mlua::Result<Table> {
-    // The mark of a list. Scripts cannot reach it, so it stays as it is.
+    // The metatable that marks arrays. Scripts cannot access or modify it.
     let mark = lua.create_table()?;
     mark.raw_set("__metatable", false)?;
     module(lua, context, &mark, &None)
 }
 
-/// The settings of a module that a script has made. The global module has none: each user has its own.
+/// The settings of a `cjson.new()` instance. `None` for the global module, whose settings are per
+/// user.
 type Own = Option<Arc<Mutex<Settings>>>;
 
 fn module(lua: &Lua, context: &Arc<Context>, mark: &Table, settings: &Own) -> mlua::Result<Table> {
@@ -98,14 +99,14 @@ fn module(lua: &Lua, context: &Arc<Context>, mark: &Table, settings: &Own) -> ml
     Ok(cjson)
 }
 
-/// No lock is held while Lua runs: a finalizer might ask for it, too.
+/// Copies the settings, so that no lock is held while Lua runs: a finalizer might take it too.
 fn copy_of(call: &Call<'_>, settings: &Own) -> Settings {
     settings.as_ref().map_or_else(|| call.context.json(), |own| *own.lock())
 }
 
 type Setter = fn(&Call<'_>, &mut Settings) -> mlua::Result<MultiValue>;
 
-/// Each sets what it is given, and says how that is now.
+/// Each setter applies its arguments and returns the current values.
 const SETTERS: &[(&str, Setter)] = &[
     ("encode_sparse_array", |call, settings| {
         most_arguments(call, 3)?;

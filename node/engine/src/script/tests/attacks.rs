@@ -1,5 +1,5 @@
-//! Published attacks on scripting, and what else might hold a server up. Each script must end, here
-//! after as many questions to the host as it is allowed, and the machine must go on.
+//! Published scripting attacks, and other scripts that could stall a server. Each must terminate
+//! within its budget of host polls, and leave the interpreter usable.
 
 use cairn_protocol::resp::Proto;
 
@@ -17,7 +17,7 @@ fn whatever_a_script_tries_it_ends() {
 fn run_attacks() {
     // Each with the beginning of its reply.
     let rows = [
-        // Loops, and what might catch their end.
+        // Infinite loops, and attempts to catch the abort.
         ("while true do end", KILLED),
         ("while true do pcall(function() while true do end end) end", KILLED),
         (
@@ -65,7 +65,7 @@ fn run_attacks() {
         ("return cjson.decode(('{\"a\":'):rep(1000000))", "-ERR user_script:1: Found too many"),
         ("return cmsgpack.unpack(('\\145'):rep(1000000))", "-ERR user_script:1: stack overflow"),
         ("return cmsgpack.unpack(('\\129'):rep(1000000))", "-ERR user_script:1: stack overflow"),
-        // Numbers at their ends.
+        // Extreme numbers.
         ("return bit.tohex(65535, -2147483648)", "$8\\r\\n0000FFFF"),
         ("return unpack({1, 2, 3}, -2, 2147483647)", "-ERR too many results to unpack"),
         ("return unpack({}, -2147483648, 2147483647)", "-ERR"),
@@ -190,7 +190,7 @@ fn end(rows: &[(&str, &str)], checks: usize) {
 #[ignore = "slow"]
 fn memory_is_given_back() {
     let (mut machine, mut server) = (Machine::new(MEMORY_LIMIT_BYTES), Server::new());
-    // Each takes most of what there is.
+    // Each script uses most of the memory limit.
     for round in 0..8 {
         let script = format!("local s = ('{round}'):rep(4e7) return #s");
         let reply = eval(&mut machine, &mut server, script.as_bytes(), Proto::Resp2);

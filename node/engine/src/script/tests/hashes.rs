@@ -1,4 +1,4 @@
-//! Lua's hash of strings. Keys that collide lie in a table in the order in which they came, so `pairs` shows it.
+//! Lua's string hash. Colliding keys are stored in insertion order, so `pairs` reveals collisions.
 
 use super::answer;
 

@@ -161,7 +161,7 @@ fn functions_are_registered_and_called() {
     }
     let sees_keys = call(&mut machine, &mut server, &library, "loads");
     assert!(sees_keys.contains("nonexistent global variable 'KEYS'"), "{sees_keys}");
-    // Another machine has never heard of the library, and runs it.
+    // Another interpreter loads the library on demand.
     let mut other = Machine::new(MEMORY_LIMIT_BYTES);
     assert_eq!(call(&mut other, &mut server, &library, "format"), "$1\\r\\n3\\r\\n");
 }

@@ -1,4 +1,4 @@
-//! Scripts against what redis-server answers, what attackers have tried, and panics.
+//! Script tests: compatibility with redis-server, known attacks, and panics.
 
 mod attacks;
 mod hashes;
@@ -13,7 +13,7 @@ use crate::commands::test::Bench;
 
 pub(super) const MEMORY_LIMIT_BYTES: usize = 64 << 20;
 
-/// An engine that scripts have for themselves, and how often they are let go on.
+/// A test host with its own engine and a budget of cancellation polls.
 pub(super) struct Server {
     bench: Bench,
     pub(super) checks_left: usize,
@@ -81,7 +81,7 @@ pub(super) fn eval(
     escaped(&out)
 }
 
-/// A machine and a server of its own for one script, by which the reply is in RESP2.
+/// Runs a script in a fresh interpreter, and returns the RESP2 reply.
 pub(super) fn answer(script: &str) -> String {
     let mut machine = Machine::new(MEMORY_LIMIT_BYTES);
     eval(&mut machine, &mut Server::new(), script.as_bytes(), Proto::Resp2)
@@ -101,7 +101,7 @@ fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// A script as a line has it.
+/// Unescapes a script from a line of the recording.
 fn unescaped(line: &str) -> Vec<u8> {
     line.replace("\\\\", "\0").replace("\\n", "\n").replace('\0', "\\").into_bytes()
 }

@@ -1,4 +1,4 @@
-//! Bytes from a seed: what is written is read back, and what is no format does no harm.
+//! Seeded fuzz tests: values round-trip, and malformed input is harmless.
 
 use cairn_protocol::resp::{Argv, Proto};
 
@@ -15,7 +15,7 @@ impl Draws {
         (self.0 >> 33) as usize % below
     }
 
-    /// Bytes that a parser takes for something now and then.
+    /// Generates bytes mostly from `alphabet`, so that they sometimes parse.
     fn bytes(&mut self, alphabet: &[u8]) -> Vec<u8> {
         let len = self.next(40);
         let mut bytes = Vec::new();
@@ -106,7 +106,7 @@ fn any_bytes_are_read_or_refused() {
         let text =
             draws.bytes(b"{}[],:\"\\u0123456789aeE+-.tfn \x80\x90\x81\x91\xa1\xc0\xcb\xd9\xdc\xdf");
         let pattern = draws.bytes(b"ab%[]^$()*+-?.1fbw");
-        // A pattern may take longer than anybody waits.
+        // A pattern may backtrack almost indefinitely.
         server.checks_left = 50;
         let reply = run(&mut machine, &mut server, script, &[&format, &text, &pattern]);
         assert!(reply == ":1\\r\\n" || reply.contains("SCRIPT KILL"), "seed {seed}: {reply}");

@@ -1,4 +1,4 @@
-//! An index whose postings are packed answers as one does that keeps each by itself.
+//! An index with packed postings gives the same results as one that stores them individually.
 
 use cairn_protocol::seeds::seeds;
 use cairn_store::{Db, Store};
@@ -13,7 +13,7 @@ use crate::index::runs::Lists;
 
 const SCHEMA: &str = "SCHEMA~title~TEXT~WEIGHT~3~text~TEXT~tags~TAG~INDEXMISSING~n~NUMERIC~at~GEO";
 
-/// The index `old` is from before the switch, and `new` from after it.
+/// Creates the index `old` before the upgrade to engine version 4, and `new` after it.
 fn with_both() -> Bench {
     let mut bench = Bench::before_the_switch();
     assert_eq!(run(&mut bench, &format!("FT.CREATE~old~{SCHEMA}")), "+OK|");
@@ -84,7 +84,7 @@ fn query(draws: &mut Draws) -> String {
     format!("{query}~NOCONTENT~{}~DIALECT~2", orders[draws.below(7).saturating_sub(2) as usize])
 }
 
-/// The bytes of an index, and the runs that a word is sought in.
+/// Returns an index's size in bytes, and the number of runs that a term lookup searches.
 fn size(bench: &Bench, index: &[u8]) -> (u64, usize) {
     let view = bench.engine.store().view();
     let record = catalogue::elements(&view, Db(0), index).unwrap().unwrap();

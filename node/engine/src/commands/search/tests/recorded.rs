@@ -1,7 +1,7 @@
-//! RediSearch's recorded replies to FT.SEARCH, given the same data and asked the same questions.
+//! Compares FT.SEARCH with RediSearch's recorded replies for the same data and queries.
 //!
-//! The replies lie beside the repository, in `shared/search`; its README describes them. Where they are missing, the
-//! test is ignored.
+//! The recordings are next to the repository, in `shared/search`, whose README describes them. The
+//! test is ignored if they are missing.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn run(bench: &mut Bench, words: &[Vec<u8>]) -> Value {
     read(&mut &reply[..])
 }
 
-/// A reply as the recording has it.
+/// Parses a RESP reply into the recording's format.
 fn read(rest: &mut &[u8]) -> Value {
     let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a line");
     let (line, behind) = (String::from_utf8_lossy(&rest[1..end]).into_owned(), &rest[end + 2..]);
@@ -41,7 +41,7 @@ fn read(rest: &mut &[u8]) -> Value {
     }
 }
 
-/// A recorded reply as [`read`] gives ours.
+/// Normalizes a recorded reply to the form that [`read`] produces.
 fn as_read(recorded: &Value) -> Value {
     match recorded {
         Value::Array(parts) => parts.iter().map(as_read).collect(),
@@ -69,7 +69,7 @@ fn rows(reply: &Value) -> Vec<(String, BTreeMap<String, String>)> {
     rows
 }
 
-/// Whether two replies say the same, as far as their order is promised.
+/// Returns whether two replies are equal, ignoring order unless it is guaranteed.
 fn agree(words: &[Vec<u8>], ours: &Value, theirs: &Value) -> bool {
     if ours.get(0) != theirs.get(0) {
         return false;
@@ -83,7 +83,7 @@ fn agree(words: &[Vec<u8>], ours: &Value, theirs: &Value) -> bool {
     ours == theirs
 }
 
-/// A value of an aggregation, so that equal ones are equal: numbers to two digits, lists without order.
+/// Normalizes a value for comparison: rounds numbers to two decimals and sorts lists.
 fn value(value: &Value) -> String {
     match value {
         Value::Null => "(null)".to_owned(),
@@ -104,7 +104,7 @@ fn value(value: &Value) -> String {
     }
 }
 
-/// The rows of an aggregation; nothing is the same as a property that is not there.
+/// Returns the rows of an aggregation, treating null properties as missing.
 fn computed(reply: &Value, is_sorted: bool) -> Vec<BTreeMap<String, String>> {
     let rows = reply.as_array().into_iter().flatten().skip(1);
     let mut rows: Vec<BTreeMap<String, String>> = rows
@@ -120,7 +120,7 @@ fn computed(reply: &Value, is_sorted: bool) -> Vec<BTreeMap<String, String>> {
     rows
 }
 
-/// Asks what was recorded of one command, and compares.
+/// Replays the recordings of one command, and compares the replies.
 fn replay(command: &str, agree: impl Fn(&[Vec<u8>], &Value, &Value) -> bool) -> (u32, Vec<String>) {
     let lines = recorded("search");
     let loads: BTreeMap<String, &Value> = lines
@@ -179,7 +179,7 @@ fn searches_answer_what_redisearch_has_answered() {
 fn aggregations_compute_what_redisearch_has_computed() {
     let (_, other) = replay("ft.aggregate", |words, ours, theirs| {
         let is_sorted = words.iter().any(|word| word.eq_ignore_ascii_case(b"sortby"));
-        // The recorded release makes NaN of any division by 0. RediSearch 8 does not.
+        // The recorded release returns NaN for any division by 0. RediSearch 8 does not.
         let divides = words.iter().any(|word| word.contains(&b'/'));
         let [ours, theirs] = [ours, theirs].map(|reply| {
             let mut rows = computed(reply, is_sorted);

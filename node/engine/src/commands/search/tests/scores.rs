@@ -98,7 +98,7 @@ fn a_word_and_its_stem_stand_at_the_same_place() {
     let mut bench = Bench::new();
     run(&mut bench, "FT.CREATE~m~SCHEMA~t~TEXT");
     run(&mut bench, "HSET~k~t~x x x running x x x tea");
-    // Three terms of rarity 1, a commonest word of 6, and a distance of 4.
+    // Three terms with an IDF of 1, a maximum term frequency of 6, and a distance of 4.
     let reply = run(&mut bench, "FT.SEARCH~m~running tea~SCORER~TFIDF~WITHSCORES~NOCONTENT");
     assert_eq!(reply, "*3|:1|$1|k|$5|0.125|");
 }

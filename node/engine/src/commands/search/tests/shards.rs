@@ -1,4 +1,4 @@
-//! Documents on several shards are answered for as if one shard had them all.
+//! Searches across shards give the same results as on a single shard.
 
 use cairn_protocol::command::{CommandId, resolve};
 use cairn_protocol::resp::{Argv, Proto, Writer};
@@ -29,7 +29,8 @@ fn benches() -> (Bench, [Bench; 3]) {
         RUNS.into_iter().filter(|other| *other != own).for_each(|other| give_away(shard, other));
     }
     for n in 0..40u8 {
-        // No two documents have the same length, number or distance: the order of equal ones is not promised.
+        // No two documents have the same length, number or distance, since the order of ties is
+        // unspecified.
         let text = format!(
             "word{}{}",
             " rare".repeat(usize::from(n % 7 == 0)),

@@ -1,4 +1,4 @@
-//! A search by vector finds what a comparison with every vector finds.
+//! Vector search matches a brute-force comparison.
 
 mod approximate;
 
@@ -26,7 +26,7 @@ impl Model {
         blob
     }
 
-    /// Vectors in a few tight clusters, so that their codes cannot tell them apart.
+    /// Generates vectors in a few tight clusters, so that their quantized codes collide.
     fn any(&self, draws: &mut Draws) -> Vec<f64> {
         let cluster = draws.below(3);
         let fine =
@@ -187,7 +187,7 @@ fn another_field_changes_without_a_write_to_text_or_vector() {
     );
     let text: Vec<String> = (0..3000).map(|n| format!("word{n}")).collect();
     run(&mut bench, &format!("HSET~a~n~1~w~{}~v~{}", text.join(" "), "x".repeat(4000)));
-    // A snapshot keeps all blocks that are written anew.
+    // A snapshot retains the old copy of every rewritten block.
     run(&mut bench, "CAIRN.SNAPSHOT~CREATE~before");
     let taken = |bench: &Bench| {
         let usage = bench.engine.store().usage();

@@ -1,4 +1,4 @@
-//! Words beyond ASCII, in new indexes and in those of older builds.
+//! Non-ASCII tokenization, in new and legacy indexes.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::op::encode_op;

@@ -1,4 +1,4 @@
-//! An approximate field against the exact search of the same index.
+//! Compares approximate vector search with exact search on the same index.
 
 use cairn_protocol::resp::Argv;
 use cairn_store::Db;
@@ -37,7 +37,7 @@ fn keys_by(bench: &mut Bench, command: &str, vector: &[f32]) -> Vec<String> {
     reply.lines().filter(|line| line.starts_with('k')).map(str::to_owned).collect()
 }
 
-/// The share of the exact answers that a query finds. It lacks its last bracket.
+/// Measures recall against exact search. `query` omits its closing bracket.
 fn recall(bench: &mut Bench, query: &str, offset: f32) -> f64 {
     let (mut hits, mut all) = (0, 0);
     for seed in 0..12 {
