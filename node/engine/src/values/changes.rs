@@ -1,4 +1,4 @@
-//! The parts in which two values of a key differ, as text for people.
+//! A human-readable diff of two values of a key.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,11 @@ use super::stream::entry;
 use super::typed::same_value;
 use crate::base::failure::Outcome;
 
-/// Is shown a part with its old and its new text. A value without parts has no name for it.
+/// Callback for a changed part, with its name and its old and new text. A scalar value has no part
+/// name.
 pub(crate) type Each<'e> = dyn FnMut(Option<&[u8]>, [Option<Value<'_>>; 2]) -> Outcome + 'e;
 
-/// Shows the differences between the old and the new value of a key.
+/// Calls `each` for every difference between the old and the new value.
 pub(crate) fn each_change<'a>(
     view: &View<'a>,
     [old, new]: [Option<&Record<'a>>; 2],

@@ -1,5 +1,5 @@
-//! The digest of a string: XXH3 with 64 bits, in hexadecimal digits. Clients name a value by it that they
-//! do not want to send.
+//! String digests: 64-bit XXH3 in hexadecimal. Clients use them to compare a value without sending
+//! it.
 
 use cairn_store::{Result, Value};
 
@@ -20,7 +20,7 @@ mod tests {
 
     #[test]
     fn digests_are_those_of_redis() {
-        // Each of the ways in which XXH3 goes through its input has a length here.
+        // The lengths cover each of XXH3's code paths.
         for (len, wanted) in [
             (0, "2d06800538d394c2"),
             (1, "e6c632b61e964e1f"),

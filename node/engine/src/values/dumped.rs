@@ -1,4 +1,4 @@
-//! A value in Redis's form, as DUMP, an RDB file and a move between shards have it.
+//! A value in RDB serialization, as used by DUMP, RDB files and key migration.
 
 use cairn_store::{Record, Tree, Value, View};
 
@@ -9,11 +9,11 @@ use super::typed::{EachPiece, Piece, Typed, string};
 use crate::base::failure::Outcome;
 
 pub(crate) enum Dumped<'a> {
-    /// With its kind.
+    /// The RDB type and the stored value.
     Stored(u8, Typed<'a>),
-    /// A hash with deadlines, and the earliest of these.
+    /// A hash with field TTLs, and its earliest expiry time.
     Expiring(Tree<'a>, u64),
-    /// Its kind, and all that follows.
+    /// The RDB type and the serialized body.
     Ready(u8, Vec<u8>),
 }
 
@@ -28,7 +28,7 @@ impl<'a> Dumped<'a> {
         Ok(Dumped::Stored(value.kind()?, value))
     }
 
-    /// The version of Redis's format that has it.
+    /// Returns the RDB version that the value requires.
     pub(crate) fn version(&self) -> u16 {
         match self.kind() {
             fields::KIND => fields::VERSION,
@@ -37,7 +37,7 @@ impl<'a> Dumped<'a> {
         }
     }
 
-    /// Elements.
+    /// Returns the number of elements.
     pub(crate) fn len(&self) -> u64 {
         match self {
             Dumped::Stored(_, value) => value.len(),
@@ -46,7 +46,7 @@ impl<'a> Dumped<'a> {
         }
     }
 
-    /// What stands before it.
+    /// Returns the RDB type byte.
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Dumped::Stored(kind, _) | Dumped::Ready(kind, _) => *kind,
@@ -59,27 +59,27 @@ impl<'a> Dumped<'a> {
         if let Dumped::Stored(_, Typed::Module(value)) = self { value.vectors().ok() } else { None }
     }
 
-    /// The same with the graph without which Redis refuses a vector set.
+    /// Adds the HNSW graph that Redis requires in a vector set.
     pub(crate) fn with_graph(self) -> Outcome<Dumped<'a>> {
         let (Some(set), kind) = (self.vectors(), self.kind()) else { return Ok(self) };
         Ok(graph::written(&set)?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
     }
 
-    /// The same for another server, and whether only that one can read it.
+    /// Serializes a stream for `target`. Also returns whether only that target can read it.
     pub(crate) fn for_target(self, target: Target) -> Outcome<(Dumped<'a>, bool)> {
         let Dumped::Stored(_, Typed::Stream(stream)) = &self else { return Ok((self, false)) };
         let Written { kind, bytes, is_specific } = serial::written(stream, target)?;
         Ok((Dumped::Ready(kind, bytes), is_specific))
     }
 
-    /// The same, of which the pieces can be shown again at no cost.
+    /// Serializes the value now if it cannot be streamed, so that repeated passes are cheap.
     pub(crate) fn ready(self) -> Outcome<Dumped<'a>> {
         let Dumped::Stored(kind, value) = &self else { return Ok(self) };
         let kind = *kind;
         Ok(value.written_whole()?.map_or(self, |bytes| Dumped::Ready(kind, bytes)))
     }
 
-    /// Shows all that stands between kind and footer.
+    /// Calls `each` with the chunks of the body, between the type byte and the footer.
     pub(crate) fn each_piece(&self, each: &mut EachPiece<'_>) -> Outcome {
         match self {
             Dumped::Stored(_, value) => value.each_piece(each),

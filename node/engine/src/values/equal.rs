@@ -1,7 +1,7 @@
-//! Whether two keys hold the same, however each of them is stored.
+//! Logical equality of values, independent of their storage.
 //!
-//! A value may be packed or lie in trees, and a packed one keeps its members as they came. None of that counts here.
-//! Nor does the order of a hash's fields, of a set's members or of an object's members.
+//! It ignores whether a value is packed or in trees, and the order of hash fields, set members and
+//! object members.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::stream::{Stream, Totals};
 use super::zset::ZSet;
 use crate::base::failure::Outcome;
 
-/// Elements of a list or a stream, and bytes of a long string, that are compared at once.
+/// Comparison batch sizes: elements of a list or stream, and bytes of a large string.
 pub(super) const PAGE_ELEMENTS: u64 = 1024;
 const PAGE_BYTES: u64 = 64 << 10;
 
@@ -68,7 +68,7 @@ pub(super) fn same_scores(a: &ZSet<'_>, b: &ZSet<'_>) -> Outcome<bool> {
     Ok(is_same)
 }
 
-/// Compares two sequences of `len` elements. `pages` gives the next elements of both, from a place on.
+/// Compares two sequences of `len` elements. `pages` returns a page of each, starting at an index.
 fn same_pages<'a>(len: u64, pages: impl Fn(u64) -> Result<[Vec<Value<'a>>; 2]>) -> Result<bool> {
     for from in (0..len).step_by(PAGE_ELEMENTS as usize) {
         let [a, b] = pages(from)?;
@@ -106,7 +106,8 @@ pub(super) fn page_of_stream<'a>(stream: &Stream<'a>, from: u64) -> Result<Vec<V
     Ok(page)
 }
 
-/// Groups and consumers have numbers by the order in which they were made. Clients know only their names.
+/// Ignores the internal numbers of groups and consumers, which depend on creation order. Clients
+/// see only names.
 pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
     let totals = |stream: &Stream<'_>| stream.totals().map(|all| Totals { next_group: 0, ..all });
     let pages = |from| Ok([page_of_stream(a, from)?, page_of_stream(b, from)?]);
@@ -116,7 +117,7 @@ pub(super) fn same_streams<'a>(a: &Stream<'a>, b: &Stream<'a>) -> Result<bool> {
         && same_readers(a, b)?)
 }
 
-/// Whether two streams that have as many groups have the same ones. A packed stream has none.
+/// Compares the consumer groups of two streams with equal group counts. A packed stream has none.
 pub(super) fn same_readers(a: &Stream<'_>, b: &Stream<'_>) -> Result<bool> {
     let (Some(a), Some(b)) = (a.groups(), b.groups()) else { return Ok(true) };
     let mut is_same = true;
@@ -155,7 +156,7 @@ fn same_groups((a, own): (Groups<'_>, Group), (b, other): (Groups<'_>, Group)) -
     Ok(is_same)
 }
 
-/// Unlike [`Node::equals`] it tells 1 from 1.0, as JSON.TYPE does.
+/// Unlike [`Node::equals`], distinguishes 1 from 1.0, as JSON.TYPE does.
 pub(super) fn same_nodes(a: &Node<'_>, b: &Node<'_>) -> Result<bool> {
     if a.kind() != b.kind() || a.len() != b.len() {
         return Ok(false);

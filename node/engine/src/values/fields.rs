@@ -1,4 +1,4 @@
-//! Commands that count the fields they name: `FIELDS numfields field [field ...]`.
+//! Parses the `FIELDS numfields field [field ...]` clause of hash commands.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_i64;
@@ -6,21 +6,21 @@ use cairn_protocol::resp::Argv;
 
 use crate::base::failure::{Failure, Outcome};
 
-/// The fields that a command names, and the values behind them if it gives some.
+/// The fields of a FIELDS clause, with their values if the command takes any.
 #[derive(Clone, Copy)]
 pub(crate) struct NamedFields<'a> {
     argv: Argv<'a>,
     first: usize,
     count: usize,
-    /// Arguments of each.
+    /// Arguments per field.
     width: usize,
 }
 
 impl<'a> NamedFields<'a> {
-    /// Where they stand behind the key, and nothing else may.
+    /// Parses a FIELDS clause that is the only thing after the key.
     ///
     /// # Errors
-    /// Redis's texts for each thing that is missing.
+    /// Redis's errors for a missing keyword or a wrong count.
     pub(crate) fn alone(argv: Argv<'a>) -> Outcome<NamedFields<'a>> {
         if !argv[2].eq_ignore_ascii_case(b"FIELDS") {
             return Err(Failure::reply(
@@ -37,10 +37,10 @@ impl<'a> NamedFields<'a> {
         }
     }
 
-    /// Those behind the word FIELDS at `at`, among other options.
+    /// Parses the FIELDS clause at argument `at`, among other options.
     ///
     /// # Errors
-    /// `not_positive` for what is no number of fields; Redis's text where fewer follow.
+    /// `not_positive` for an invalid count; Redis's error if too few arguments follow.
     pub(crate) fn at(
         argv: Argv<'a>,
         at: usize,
@@ -56,7 +56,7 @@ impl<'a> NamedFields<'a> {
         Ok(fields)
     }
 
-    /// The argument behind them.
+    /// Returns the index of the first argument after the clause.
     pub(crate) fn end(&self) -> usize {
         self.first.saturating_add(self.count.saturating_mul(self.width))
     }
@@ -65,17 +65,16 @@ impl<'a> NamedFields<'a> {
         self.count
     }
 
-    /// The positions of their names.
+    /// Returns the argument indexes of the field names.
     pub(crate) fn positions(self) -> impl Iterator<Item = usize> + Clone + use<'a> {
         (self.first..self.end()).step_by(self.width)
     }
 
-    /// Their names.
     pub(crate) fn names(self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         self.positions().filter_map(move |at| self.argv.get(at))
     }
 
-    /// Their names, each with its value.
+    /// Returns the field-value pairs.
     pub(crate) fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
         self.positions().filter_map(move |at| Some((self.argv.get(at)?, self.argv.get(at + 1)?)))
     }
@@ -85,14 +84,14 @@ fn positive(text: &[u8]) -> Option<u64> {
     parse_i64(text).and_then(|count| u64::try_from(count).ok()).filter(|count| *count > 0)
 }
 
-/// The latest deadline that a field may have, as in Redis: in the year 4199.
+/// Maximum expiry time of a field, as in Redis: in the year 4199.
 const DEADLINE_MAX_MS: i64 = ((1 << 48) - 1) >> 2;
 
-/// The deadline of fields that `text` means, in milliseconds since the Unix epoch; `from_ms` is what it
-/// counts from, and `unit_ms` what.
+/// Parses a field's expiry time into Unix milliseconds. `text` counts units of `unit_ms` from
+/// `from_ms`.
 ///
 /// # Errors
-/// Redis's texts; `command` is named in that for a time too far away.
+/// Redis's errors. The one for an out-of-range time names `command`.
 pub(crate) fn deadline_ms(
     text: &[u8],
     unit_ms: i64,

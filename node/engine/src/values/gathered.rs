@@ -1,10 +1,10 @@
-//! Texts gathered before it is known how many they are, in one buffer.
+//! A growable list of byte strings in a single buffer.
 
 use cairn_protocol::fuel;
 use cairn_protocol::resp::Writer;
 use cairn_store::Value;
 
-/// Texts, in the order in which they were pushed.
+/// Byte strings, in insertion order.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
     bytes: Vec<u8>,
@@ -18,7 +18,7 @@ impl Gathered {
         self.ends.push(self.bytes.len());
     }
 
-    /// Adds a text that may lie in pieces.
+    /// Appends a value that may be stored in chunks.
     pub(crate) fn push_value(&mut self, value: Value<'_>) -> cairn_store::Result<()> {
         value.read(0..value.len(), |piece| self.bytes.extend_from_slice(piece))?;
         self.ends.push(self.bytes.len());

@@ -1,7 +1,8 @@
-//! Hashes: which encoding one reports, and what its fields may be.
+//! Hashes: the reported encoding, and limits on fields.
 //!
-//! As in Redis, a hash begins as a `listpack` and becomes a `hashtable` for good when it gets many
-//! fields or a long one. How it is kept does not depend on that: see [`members`](super::members).
+//! As in Redis, a hash starts as a `listpack` and permanently becomes a `hashtable` once it has
+//! many fields or a long one. The actual storage is independent of that: see
+//! [`members`](super::members).
 
 use cairn_protocol::resp::Argv;
 use cairn_store::layout::pool::blob::KEY_MAX;
@@ -20,14 +21,14 @@ pub(crate) fn check_name(what: &'static str, name: &[u8]) -> Outcome {
     Err(Failure::Store(StoreError::TooLong { what, len_bytes, max_bytes }))
 }
 
-/// Whether fields and values that are set together make their hash a hashtable, new or not.
+/// Returns whether these arguments alone force the `hashtable` encoding, even if the fields exist.
 #[inline]
 pub(crate) fn are_large(limit: Listpack, fields_and_values: Argv<'_>) -> bool {
     (fields_and_values.len() / 2) as u64 > limit.entries
         || fields_and_values.iter().any(|text| limit.is_long(text))
 }
 
-/// Takes note of what was set: the encoding that the hash reports from now on.
+/// Updates the reported encoding after a write.
 #[inline]
 pub(crate) fn settle_encoding(limit: Listpack, hash: &mut MembersEdit<'_, '_>, large: bool) {
     if large || hash.len() > limit.entries {

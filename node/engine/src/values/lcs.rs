@@ -1,10 +1,10 @@
-//! Longest common subsequence, with the choices among equals that Redis makes.
+//! Longest common subsequence, with Redis's tie-breaking.
 //!
-//! Redis keeps the whole table of lengths, four bytes a cell. Walking back needs only which of two
-//! neighbours was longer, so one bit a cell is kept beside a single row of lengths: the transient
-//! memory that Redis bounds by `proto-max-bulk-len` is a thirty-second of what it would be there.
+//! Redis keeps the whole table of lengths, at four bytes per cell. Backtracking only needs to know
+//! which of two neighbours was longer, so this keeps one bit per cell and a single row of lengths.
+//! That takes 1/32 of the transient memory that Redis bounds by `proto-max-bulk-len`.
 
-/// A stretch that both strings share: `len` bytes from `a_start` in one, `b_start` in the other.
+/// A common substring: `len` bytes at `a_start` in one string and at `b_start` in the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Match {
     pub(crate) a_start: usize,
@@ -31,7 +31,7 @@ pub(crate) fn length(a: &[u8], b: &[u8]) -> usize {
     solve(a, b, |_, _| {})
 }
 
-/// Fills the table row by row; `skip_a(i, j)` is called where the way back leaves out `a[i]`.
+/// Fills the table row by row. Calls `skip_a(i, j)` where backtracking skips `a[i]`.
 fn solve(a: &[u8], b: &[u8], mut skip_a: impl FnMut(usize, usize)) -> usize {
     let mut row = vec![0u32; b.len()];
     for (i, &x) in a.iter().enumerate() {
@@ -68,7 +68,7 @@ impl<'a> Lcs<'a> {
         self.len
     }
 
-    /// Calls `f` with every shared stretch, the last one first.
+    /// Calls `f` for every match, last first.
     pub(crate) fn for_each_match(&self, mut f: impl FnMut(Match)) {
         let (mut i, mut j, mut run) = (self.a.len(), self.b.len(), 0);
         while i > 0 && j > 0 {

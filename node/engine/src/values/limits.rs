@@ -1,13 +1,12 @@
-//! Sizes at which Redis changes the encoding it reports, and by which it trims streams where that need not
-//! be exact.
+//! Redis's thresholds for reported encodings, and its node size for approximate stream trimming.
 //!
-//! Replicas must agree on the encodings they report, so these are no node's own settings: they lie
-//! in the shard's root, and an operation of the log changes them. What a value has once become it
-//! stays, as in Redis.
+//! Replicas must report the same encodings, so these settings are replicated: they are stored in
+//! the shard's root and changed through the log. As in Redis, changing them does not convert
+//! existing values.
 
 use cairn_store::View;
 
-/// What a limit may be.
+/// The type of a limit's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitKind {
     /// A number of elements.
@@ -27,9 +26,9 @@ pub struct Limit {
     pub name: &'static str,
     /// Redis's older name, if there is one.
     pub alias: Option<&'static str>,
-    /// Redis 7.2's value.
+    /// Redis 7.2's default.
     pub default: i64,
-    /// What it may be.
+    /// The type of the value.
     pub kind: LimitKind,
 }
 
@@ -42,7 +41,7 @@ const fn limit(
     Limit { name, alias, default, kind }
 }
 
-/// Every limit. The place of each is its number in the root: new ones come last.
+/// All limits. The index is the setting's number in the root, so new ones must be appended.
 pub static LIMITS: [Limit; 10] = [
     limit("hash-max-listpack-entries", Some("hash-max-ziplist-entries"), 512, LimitKind::Count),
     limit("hash-max-listpack-value", Some("hash-max-ziplist-value"), 64, LimitKind::Bytes),
@@ -56,27 +55,27 @@ pub static LIMITS: [Limit; 10] = [
     limit("stream-node-max-entries", None, 100, LimitKind::Count),
 ];
 
-/// Members of a cluster that do not fill the memory limit yet know only the limits before this one.
+/// Until `_FILLLIMIT` is committed, cluster members may know only the limits before this index.
 pub const FIRST_LATE_LIMIT: usize = 9;
 
-/// When a listpack becomes something else.
+/// The size limits of the listpack encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Listpack {
-    /// More entries than this.
+    /// Maximum number of entries.
     pub(crate) entries: u64,
-    /// Or one longer than this.
+    /// Maximum length of an entry.
     pub(crate) value_bytes: u64,
 }
 
 impl Listpack {
-    /// Whether a text is too long for it.
+    /// Returns whether `text` is too long for a listpack.
     #[inline]
     pub(crate) fn is_long(self, text: &[u8]) -> bool {
         text.len() as u64 > self.value_bytes
     }
 }
 
-/// When a list becomes a quicklist: more than either.
+/// A list that exceeds either limit becomes a quicklist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ListLimit {
     pub(crate) bytes: u64,
@@ -84,8 +83,8 @@ pub(crate) struct ListLimit {
 }
 
 impl ListLimit {
-    /// What a quicklist must have shrunk to before it is a listpack again: half, though where the
-    /// limit is a count, bytes do not matter.
+    /// Returns the limit for converting a quicklist back to a listpack: half the size. With a count
+    /// limit, bytes are ignored.
     #[inline]
     pub(crate) fn shrunk(self) -> ListLimit {
         let by_count = self.elements != u64::MAX;
@@ -96,28 +95,28 @@ impl ListLimit {
     }
 }
 
-/// What decides the encodings of sets.
+/// The encoding limits of sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SetLimits {
-    /// More members than this make an intset something else.
+    /// Maximum number of members of an intset.
     pub(crate) intset_entries: u64,
     /// When a set becomes a hashtable.
     pub(crate) listpack: Listpack,
 }
 
-/// The limits as they are now.
+/// The current values of all limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits([i64; LIMITS.len()]);
 
 impl Limits {
-    /// What the shard says.
+    /// Reads the shard's limits.
     pub fn of(view: &View<'_>) -> Limits {
         Limits(std::array::from_fn(|number| {
             view.setting(number).map_or(LIMITS[number].default, |value| value as i64)
         }))
     }
 
-    /// Redis 7.2's.
+    /// Returns Redis 7.2's defaults.
     pub fn defaults() -> Limits {
         Limits(LIMITS.each_ref().map(|limit| limit.default))
     }
@@ -137,7 +136,7 @@ impl Limits {
         self.listpack(0)
     }
 
-    /// What decides the encodings of sets.
+    /// Returns the encoding limits of sets.
     #[inline]
     pub(crate) fn set(&self) -> SetLimits {
         SetLimits { intset_entries: self.0[2] as u64, listpack: self.listpack(3) }
@@ -149,8 +148,8 @@ impl Limits {
         self.listpack(5)
     }
 
-    /// What is too much for a listpack that is a list. Source: `quicklistNodeLimit`, and
-    /// `quicklistNodeExceedsLimit` for what limits a list by count.
+    /// Returns the listpack limit for lists. See Redis's `quicklistNodeLimit`, and
+    /// `quicklistNodeExceedsLimit` for count limits.
     #[inline]
     pub(crate) fn list(&self) -> ListLimit {
         match self.0[7] {
@@ -163,8 +162,8 @@ impl Limits {
     }
 }
 
-/// Entries in a node of Redis's streams: what `~` allows to stay is less than one. Redis's nodes without a
-/// limit are full of bytes at some time; here they have the usual number.
+/// Returns the entries per Redis stream node. A `~` trim leaves less than one extra node. With a
+/// setting of 0 Redis limits nodes by bytes; this uses the default count.
 pub(crate) fn stream_node(view: &View<'_>) -> u64 {
     match view.setting(FIRST_LATE_LIMIT) {
         None | Some(0) => LIMITS[FIRST_LATE_LIMIT].default as u64,

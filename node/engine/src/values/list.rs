@@ -1,8 +1,8 @@
-//! Lists: elements by their place. Packed or in a tree, one face.
+//! Lists, with one interface for the packed and tree representations.
 //!
-//! [`List`] reads, [`ListEdit`] changes. As in Redis, a list reports `listpack` until it would be
-//! too long for one, and again when it has shrunk to half of that. How it is kept does not depend
-//! on that. Redis counts what the nodes of its quicklist hold; here the whole list counts.
+//! [`List`] reads and [`ListEdit`] writes. As in Redis, a list reports `listpack` until it exceeds
+//! the limit, and again once it shrinks to half of it. The actual storage is independent of that.
+//! Redis measures quicklist nodes; this measures the whole list.
 
 use cairn_store::list::listpack_len;
 use cairn_store::{Edit, Encoding, Record, Tree, Type, Value, View};
@@ -15,7 +15,7 @@ use crate::base::failure::Outcome;
 /// Bytes of a listpack without entries.
 pub(crate) const LISTPACK_EMPTY_BYTES: u64 = 7;
 
-/// What a walk does with an element and its place; `false` ends it.
+/// Callback for an index and its element. Returns `false` to stop.
 pub(crate) type Visit<'v> = dyn FnMut(u64, Value<'_>) -> cairn_store::Result<bool> + 'v;
 
 /// An end of a list.
@@ -25,7 +25,7 @@ pub(crate) enum End {
     Right,
 }
 
-/// A list, to read.
+/// A read-only list.
 pub(crate) enum List<'a> {
     Packed(Packed<'a>),
     Tree(Tree<'a>),
@@ -42,7 +42,6 @@ impl<'a> List<'a> {
         })
     }
 
-    /// Elements.
     #[inline]
     pub(crate) fn len(&self) -> u64 {
         match self {
@@ -51,14 +50,14 @@ impl<'a> List<'a> {
         }
     }
 
-    /// The place that an index means, which counts from the end when it is negative.
+    /// Resolves a possibly negative index. Returns `None` if it is out of range.
     pub(crate) fn place(&self, index: i64) -> Option<u64> {
         let from_end = if index < 0 { self.len() as i64 } else { 0 };
         u64::try_from(index.saturating_add(from_end)).ok().filter(|&place| place < self.len())
     }
 
-    /// Shows `visit` the elements from place `from` on, or with `reverse` backwards, until it says
-    /// `false`.
+    /// Calls `visit` for each element from index `from`, backwards if `reverse` is set, until it
+    /// returns `false`.
     pub(crate) fn walk(&self, from: u64, reverse: bool, visit: &mut Visit<'_>) -> Outcome {
         let mut place = if reverse { from.min(self.len().saturating_sub(1)) } else { from };
         let mut show = |element: Value<'_>| {
@@ -72,7 +71,7 @@ impl<'a> List<'a> {
         }
     }
 
-    /// Shows `visit` the element at a place, if there is one.
+    /// Calls `visit` for the element at index `place`, if there is one.
     pub(crate) fn show(&self, place: u64, visit: &mut Visit<'_>) -> Outcome {
         match self {
             List::Packed(_) => {
@@ -87,7 +86,7 @@ impl<'a> List<'a> {
         }
     }
 
-    /// Shows `visit` up to `count` elements from an end inwards.
+    /// Calls `visit` for up to `count` elements, starting at `end`.
     pub(crate) fn inwards(&self, end: End, count: u64, visit: &mut Visit<'_>) -> Outcome {
         let mut left = count.min(self.len());
         if left == 0 {
@@ -139,7 +138,7 @@ fn walk_packed(
     Ok(())
 }
 
-/// Whether a kept element is these bytes.
+/// Returns whether a stored element equals `bytes`.
 pub(crate) fn equals(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bool> {
     if element.len() != bytes.len() as u64 {
         return Ok(false);
@@ -152,14 +151,13 @@ pub(crate) fn equals(element: Value<'_>, bytes: &[u8]) -> cairn_store::Result<bo
     Ok(same)
 }
 
-/// A list, to change.
+/// A mutable list.
 pub(crate) enum ListEdit<'e, 's> {
     Packed { buf: &'e mut PackedBuf, encoding: &'e mut Encoding },
     Tree(&'e mut Edit<'s>),
 }
 
 impl ListEdit<'_, '_> {
-    /// Elements.
     #[inline]
     pub(crate) fn len(&self) -> u64 {
         match self {
@@ -189,8 +187,8 @@ impl ListEdit<'_, '_> {
         }
     }
 
-    /// To be called before so many elements of so many bytes in all are added: a listpack that they
-    /// would make too long becomes a quicklist.
+    /// Switches to `quicklist` if `added` elements totalling `added_bytes` would exceed the limit.
+    /// Call before adding them.
     #[inline]
     pub(crate) fn will_grow(
         &mut self,
@@ -199,7 +197,7 @@ impl ListEdit<'_, '_> {
         added_bytes: u64,
     ) -> Result<(), Stop> {
         let fits_anyhow = match self {
-            // No entry takes more than twice its bytes in the packed form.
+            // A listpack entry takes at most twice its packed size.
             ListEdit::Packed { buf, .. } => {
                 LISTPACK_EMPTY_BYTES + 2 * buf.as_bytes().len() as u64 + added_bytes <= limit.bytes
             }
@@ -215,8 +213,7 @@ impl ListEdit<'_, '_> {
         Ok(())
     }
 
-    /// To be called after elements were removed: a quicklist that has become short enough is a
-    /// listpack again.
+    /// Switches back to `listpack` if the list is small enough. Call after removing elements.
     #[inline]
     pub(crate) fn has_shrunk(&mut self, limit: ListLimit) -> Result<(), Stop> {
         let ListLimit { bytes, elements } = limit.shrunk();
@@ -236,7 +233,7 @@ impl ListEdit<'_, '_> {
         self.insert(place, element)
     }
 
-    /// Puts an element before the one at a place, or behind the last.
+    /// Inserts an element at index `place`, which may equal the length.
     #[inline]
     pub(crate) fn insert(&mut self, place: u64, element: &[u8]) -> Result<(), Stop> {
         match self {
@@ -252,7 +249,7 @@ impl ListEdit<'_, '_> {
         }
     }
 
-    /// Puts an element in the place of another.
+    /// Replaces the element at index `place`.
     pub(crate) fn set(&mut self, place: u64, element: &[u8]) -> Result<(), Stop> {
         match self {
             ListEdit::Packed { buf, .. } => {
@@ -266,7 +263,7 @@ impl ListEdit<'_, '_> {
         }
     }
 
-    /// Removes elements from a place on.
+    /// Removes `count` elements starting at index `from`.
     #[inline]
     pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), Stop> {
         match self {
@@ -286,7 +283,7 @@ impl ListEdit<'_, '_> {
         self.remove(from, count)
     }
 
-    /// Removes single elements, named by their places in ascending order.
+    /// Removes the elements at the ascending indexes `places`.
     pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), Stop> {
         match self {
             ListEdit::Packed { buf, .. } => {
@@ -301,7 +298,7 @@ impl ListEdit<'_, '_> {
     }
 }
 
-/// Moves what is packed into a tree.
+/// Copies a packed list into a tree.
 pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
     for entry in buf.view().iter() {
         edit.list_push_back(entry?)?;

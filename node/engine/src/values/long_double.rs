@@ -22,7 +22,7 @@ const DECIMAL_MAGNITUDE_MIN: i64 = -4960;
 pub(crate) enum LongDouble {
     /// `mantissa * 2^exponent`; the mantissa need not be normalised.
     Finite { negative: bool, mantissa: u64, exponent: i32 },
-    /// Typed as `inf`; no result is ever infinite.
+    /// Parsed from `inf`. Arithmetic never produces it.
     Infinite { negative: bool },
 }
 
@@ -38,14 +38,14 @@ impl LongDouble {
         LongDouble::Finite { negative: value < 0, mantissa: value.unsigned_abs(), exponent: 0 }
     }
 
-    /// The same number; an infinite one for what is none.
+    /// Converts exactly. NaN becomes infinite.
     pub(crate) fn from_f64(value: f64) -> LongDouble {
         let (negative, bits) = (value.is_sign_negative(), value.to_bits());
         if !value.is_finite() {
             return LongDouble::Infinite { negative };
         }
         let (exponent, fraction) = ((bits >> 52 & 0x7ff) as i32, bits & ((1 << 52) - 1));
-        // Denormal numbers have no leading one, and the exponent of the least that have.
+        // Denormals have no implicit leading one, and share the smallest normal exponent.
         let leading = u64::from(exponent != 0) << 52;
         let exponent = exponent.max(1) - 1075;
         LongDouble::Finite { negative, mantissa: leading | fraction, exponent }
@@ -114,9 +114,9 @@ impl LongDouble {
         }
     }
 
-    /// Which is greater; both zeros are the same.
+    /// Compares two numbers. Positive and negative zero are equal.
     pub(crate) fn compare(self, other: LongDouble) -> Ordering {
-        // Sign, whether it is infinite, and where its first bit stands; then the bits.
+        // Compare by sign, then by normalized exponent, then by mantissa.
         let size = |number: LongDouble| match number {
             LongDouble::Infinite { .. } => (i32::MAX, u64::MAX),
             finite => match finite.normalised() {
@@ -225,7 +225,7 @@ fn rounds_up(bits: u128, drop: i32, odd: bool, sticky: bool) -> bool {
     }
 }
 
-/// A parsed number that is not a typed zero must not have become one.
+/// Rejects a nonzero literal that underflowed to zero.
 fn refuse_underflow(number: Option<LongDouble>) -> Option<LongDouble> {
     number.filter(|n| !matches!(n, LongDouble::Finite { mantissa: 0, .. }))
 }
@@ -300,7 +300,8 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     refuse_underflow(scale_decimal(negative, &digits, exponent as i32))
 }
 
-/// The exponent that is all of `text`, saturated to what decides anything; 0 when there is none.
+/// Parses all of `text` as an exponent, saturating far outside the representable range. Returns 0
+/// for empty input.
 fn parse_exponent(text: &[u8], letter: u8) -> Option<i64> {
     let [first, rest @ ..] = text else {
         return Some(0);
@@ -519,7 +520,7 @@ mod tests {
         Some(String::from_utf8(sum.to_human()).unwrap())
     }
 
-    // Wanted values were answered by redis-server 7.0 on x86-64.
+    // Expected values are from redis-server 7.0 on x86-64.
     #[test]
     fn prints_as_redis_prints() {
         let rows: &[(&str, &str)] = &[

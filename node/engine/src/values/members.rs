@@ -1,7 +1,7 @@
-//! Hashes and sets: members by name, a hash's with a value each. Packed or in a tree, one face.
+//! Hashes and sets, with one interface for the packed and tree representations.
 //!
-//! A packed hash has two entries a field, its name and its value; a packed set one a member.
-//! [`Members`] reads, [`MembersEdit`] changes.
+//! A packed hash has two entries per field (name and value), and a packed set one per member.
+//! [`Members`] reads and [`MembersEdit`] writes.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +12,16 @@ use super::packed::{Damage, Entries, Packed, PackedBuf, Spot};
 use crate::base::failure::{Failure, Outcome};
 use crate::base::seed::Draws;
 
-/// What a walk does with a member; `false` ends it.
+/// Callback for a member and its value. Returns `false` to stop.
 pub(crate) type Visit<'v> = dyn FnMut(&[u8], Value<'_>) -> cairn_store::Result<bool> + 'v;
 
-/// Refuses keys that hold something else.
+/// Fails with WRONGTYPE unless the record has type `ty`.
 #[inline]
 pub(crate) fn require(record: &Record<'_>, ty: Type) -> Outcome {
     if record.ty() == ty { Ok(()) } else { Err(WireError::WrongType.into()) }
 }
 
-/// A hash or a set, to read.
+/// A read-only hash or set.
 pub(crate) enum Members<'a> {
     Packed(Packed<'a>, Type),
     Tree(Tree<'a>),
@@ -38,7 +38,7 @@ impl<'a> Members<'a> {
         })
     }
 
-    /// Members.
+    /// Returns the number of unexpired members.
     #[inline]
     pub(crate) fn len(&self) -> u64 {
         match self {
@@ -47,7 +47,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Fields that have expired and are still stored: whoever goes through all passes them, too.
+    /// Returns the number of expired fields not yet reclaimed. A full scan has to skip them.
     #[inline]
     pub(crate) fn expired(&self) -> u64 {
         match self {
@@ -56,13 +56,13 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Members that are stored.
+    /// Returns the number of members, including expired ones.
     #[inline]
     pub(crate) fn stored(&self) -> u64 {
         self.len() + self.expired()
     }
 
-    /// The value beside a member, if there is that member.
+    /// Returns a member's value, if the member exists.
     #[inline]
     pub(crate) fn get(&self, name: &[u8]) -> Outcome<Option<Value<'_>>> {
         match self {
@@ -74,19 +74,18 @@ impl<'a> Members<'a> {
     /// When a field expires, if it does; `None` when there is no such field.
     pub(crate) fn deadline_of(&self, name: &[u8]) -> Outcome<Option<Option<u64>>> {
         match self {
-            // What expires lies in a tree.
+            // Fields with TTLs are always stored in a tree.
             Members::Packed(packed, ty) => Ok(find(packed, *ty, name)?.map(|_| None)),
             Members::Tree(tree) => Ok(tree.member(name)?.map(|record| record.deadline_ms())),
         }
     }
 
-    /// Whether there is that member.
     #[inline]
     pub(crate) fn contains(&self, name: &[u8]) -> Outcome<bool> {
         Ok(self.get(name)?.is_some())
     }
 
-    /// Shows `visit` the members, in their order: as they came, or by hash where they are many.
+    /// Calls `visit` for each member: in insertion order, or in hash order for a large collection.
     pub(crate) fn for_each(&self, visit: &mut Visit<'_>) -> Outcome {
         match self {
             Members::Packed(packed, ty) => {
@@ -105,8 +104,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Shows `visit` the members from `cursor` on, until after it said `false`; returns the cursor
-    /// to go on from. What is packed comes all at once.
+    /// Calls `visit` for the members from `cursor` on, stopping after it returns `false`. Returns
+    /// the next cursor. A packed collection is visited in full.
     pub(crate) fn scan(&self, cursor: u64, visit: &mut Visit<'_>) -> Outcome<u64> {
         match self {
             Members::Packed(..) => {
@@ -119,7 +118,7 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Shows `visit` a member drawn by `draws`, each as likely as any other.
+    /// Calls `visit` for one uniformly random member.
     #[inline]
     pub(crate) fn random(&self, draws: &mut Draws, visit: &mut Visit<'_>) -> Outcome {
         match self {
@@ -142,11 +141,10 @@ impl<'a> Members<'a> {
         Ok(())
     }
 
-    /// Shows `visit` so many different members, each choice as likely as any other; all of them
-    /// when there are no more.
+    /// Calls `visit` for a uniform sample of up to `count` distinct members.
     pub(crate) fn sample(&self, count: u64, draws: &mut Draws, visit: &mut Visit<'_>) -> Outcome {
         match self {
-            // Few of many: what is drawn twice is drawn again.
+            // Small sample: rejection sampling.
             Members::Tree(tree) if count.saturating_mul(3) < tree.len() => {
                 let mut seen = BTreeSet::new();
                 while (seen.len() as u64) < count {
@@ -157,7 +155,7 @@ impl<'a> Members<'a> {
                 }
                 Ok(())
             }
-            // Going through all, each is taken with the chance that is left for it.
+            // Selection sampling in a single pass.
             _ => {
                 let (mut left, mut wanted) = (self.len(), count.min(self.len()));
                 self.for_each(&mut |name, value| {
@@ -173,13 +171,13 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Entries of a packed form that a member takes.
+/// Returns the number of packed entries per member.
 #[inline]
 fn width(ty: Type) -> usize {
     if ty == Type::Hash { 2 } else { 1 }
 }
 
-/// The value that follows a name, as far as members have one.
+/// Reads the value after a name. It is empty for sets.
 #[inline]
 fn value_after<'p>(entries: &mut Entries<'p>, ty: Type) -> Result<&'p [u8], Damage> {
     if width(ty) == 1 {
@@ -217,7 +215,7 @@ fn find<'p>(packed: &'p Packed<'_>, ty: Type, name: &[u8]) -> Result<Option<Foun
 /// Why a change to members stopped.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The packed form has no room: the change starts over on a tree.
+    /// The packed form cannot hold the result, so the edit is retried on a tree.
     Outgrown,
     /// Anything else.
     Failure(Failure),
@@ -248,7 +246,7 @@ impl From<WireError> for Stop {
 }
 
 impl Stop {
-    /// What it means where there is nothing left to outgrow.
+    /// Converts to a failure, for callers that cannot retry on a tree.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
             Stop::Failure(failure) => failure,
@@ -257,14 +255,13 @@ impl Stop {
     }
 }
 
-/// A hash or a set, to change.
+/// A mutable hash or set.
 pub(crate) enum MembersEdit<'e, 's> {
     Packed { buf: &'e mut PackedBuf, ty: Type, encoding: &'e mut Encoding },
     Tree(&'e mut Edit<'s>),
 }
 
 impl MembersEdit<'_, '_> {
-    /// Members.
     #[inline]
     pub(crate) fn len(&self) -> u64 {
         match self {
@@ -290,7 +287,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// What `read` makes of the collection as it is now.
+    /// Calls `read` with the current contents.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Members<'_>) -> Outcome<T>) -> Result<T, Stop> {
         Ok(match self {
             MembersEdit::Packed { buf, ty, .. } => read(&Members::Packed(buf.view(), *ty))?,
@@ -298,7 +295,7 @@ impl MembersEdit<'_, '_> {
         })
     }
 
-    /// As [`put`](Self::put), with a deadline for the field.
+    /// Like [`put`](Self::put), with an expiry time for the field.
     pub(crate) fn put_until(
         &mut self,
         name: &[u8],
@@ -312,7 +309,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// As [`put`](Self::put), leaving the field the deadline that it has.
+    /// Like [`put`](Self::put), but keeps the field's TTL.
     #[inline]
     pub(crate) fn put_keeping(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
         match self {
@@ -324,7 +321,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// Gives a field that is there a deadline, or none.
+    /// Sets or clears the expiry time of an existing field.
     pub(crate) fn set_deadline_of(
         &mut self,
         name: &[u8],
@@ -340,14 +337,14 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// A small hash reports another encoding from its first deadline on.
+    /// A small hash reports `listpackex` once a field has had a TTL.
     fn note_deadline(&mut self) {
         if self.encoding() == Encoding::Listpack {
             self.set_encoding(Encoding::ListpackEx);
         }
     }
 
-    /// Adds a member, or gives one another value and no deadline; says whether it is new.
+    /// Adds a member, or replaces its value and clears its TTL. Returns whether it is new.
     #[inline]
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
         match self {
@@ -356,7 +353,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// Removes a member; says whether it was there.
+    /// Removes a member, and returns whether it existed.
     #[inline]
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
         match self {
@@ -371,7 +368,7 @@ impl MembersEdit<'_, '_> {
         }
     }
 
-    /// Removes a member drawn by `draws`, each as likely as any other, and shows it to `visit`.
+    /// Removes a uniformly random member, and passes it to `visit`.
     #[inline]
     pub(crate) fn take_random(
         &mut self,
@@ -407,10 +404,10 @@ fn put_packed(buf: &mut PackedBuf, ty: Type, name: &[u8], value: &[u8]) -> Resul
     if fits { Ok(found.is_none()) } else { Err(Stop::Outgrown) }
 }
 
-/// Moves what is packed into a tree.
+/// Copies a packed collection into a tree.
 pub(crate) fn move_to_tree(buf: &PackedBuf, ty: Type, edit: &mut Edit<'_>) -> Outcome {
     Members::Packed(buf.view(), ty).for_each(&mut |name, value| {
-        // Packed values are in one piece.
+        // Packed values are always inline.
         edit.put(name, value.as_inline().unwrap_or_default())?;
         Ok(true)
     })

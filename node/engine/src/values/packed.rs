@@ -1,15 +1,14 @@
-//! Small collections: all entries in one piece, which is the key's value.
+//! Small collections, stored contiguously as the key's value.
 //!
 //! ```text
 //! count u16, then for each entry: length u8 below 254, or 254 and a length u16; bytes
 //! ```
 //!
-//! Numbers are little-endian. What the entries are is the type's affair: members of a set, elements
-//! of a list, fields and values of a hash in turn, members and scores of a sorted set in turn.
+//! Numbers are little-endian. The entries depend on the type: set members, list elements,
+//! alternating hash fields and values, or alternating sorted set members and scores.
 //!
-//! [`Packed`] reads, [`PackedBuf`] writes: a change copies the form into a buffer on the stack,
-//! edits it there and puts it back whole. What does not fit into [`PACKED_BYTES_MAX`] any more
-//! becomes a tree.
+//! [`Packed`] reads and [`PackedBuf`] writes: an edit copies the value to a stack buffer, modifies
+//! it and writes it back whole. A collection that outgrows [`PACKED_BYTES_MAX`] becomes a tree.
 
 use cairn_store::{Record, StoreError};
 
@@ -19,10 +18,10 @@ use crate::base::failure::{Failure, Outcome};
 pub(crate) const PACKED_BYTES_MAX: usize = cairn_store::PACKED_MAX;
 
 const COUNT_BYTES: usize = 2;
-/// In place of a length: two bytes of it follow.
+/// Marker for a two-byte length.
 const LONG: u8 = 254;
 
-/// The entries are not what was written. Where, as an offset in the pool.
+/// A corrupt packed collection, with its offset in the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Damage(u64);
 
@@ -40,11 +39,11 @@ impl From<Damage> for Failure {
     }
 }
 
-/// The place of an entry. Edits before it or at it make it stale.
+/// The byte offset of an entry. Edits at or before it invalidate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Spot(usize);
 
-/// A packed collection, to read.
+/// A read-only packed collection.
 #[derive(Clone, Copy)]
 pub(crate) struct Packed<'a> {
     bytes: &'a [u8],
@@ -63,7 +62,6 @@ impl<'a> Packed<'a> {
         }
     }
 
-    /// Entries.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         count_of(self.bytes)
@@ -81,7 +79,7 @@ fn count_of(bytes: &[u8]) -> usize {
     usize::from(u16::from_le_bytes([bytes[0], bytes[1]]))
 }
 
-/// Where the bytes of the entry at `from` lie.
+/// Returns the start and end of the payload of the entry at offset `from`.
 #[inline]
 fn span_at(bytes: &[u8], from: usize) -> Option<(usize, usize)> {
     let (start, len) = match *bytes.get(from)? {
@@ -104,7 +102,7 @@ pub(crate) fn entry_bytes(len: usize) -> usize {
 /// A field and its value, a member and its score.
 pub(crate) type Pair<'p> = (&'p [u8], &'p [u8]);
 
-/// The entries of a packed form. Damage ends them with an error.
+/// An iterator over packed entries. On corruption it yields an error and ends.
 #[derive(Clone)]
 pub(crate) struct Entries<'p> {
     bytes: &'p [u8],
@@ -114,13 +112,13 @@ pub(crate) struct Entries<'p> {
 }
 
 impl<'p> Entries<'p> {
-    /// The place of the entry that comes next; at the end, the place after the last.
+    /// Returns the offset of the next entry, or the end offset.
     #[inline]
     pub(crate) fn spot(&self) -> Spot {
         Spot(self.next)
     }
 
-    /// For whoever misses an entry.
+    /// Returns the error to report if an expected entry is missing.
     pub(crate) fn damage(&self) -> Damage {
         Damage(self.at)
     }
@@ -155,9 +153,9 @@ impl<'p> Iterator for Entries<'p> {
     }
 }
 
-/// A packed collection being written, on the stack.
+/// A stack buffer for editing a packed collection.
 ///
-/// What an edit would push over the limit is refused with `false`, and nothing has changed.
+/// An edit that would exceed the size limit returns `false` and changes nothing.
 pub(crate) struct PackedBuf {
     bytes: [u8; PACKED_BYTES_MAX],
     len: usize,
@@ -165,12 +163,12 @@ pub(crate) struct PackedBuf {
 }
 
 impl PackedBuf {
-    /// One without entries.
+    /// Creates an empty collection.
     pub(crate) fn new() -> PackedBuf {
         PackedBuf { bytes: [0; PACKED_BYTES_MAX], len: COUNT_BYTES, at: 0 }
     }
 
-    /// Takes over the entries of `packed`, to edit them.
+    /// Copies in the entries of `packed`.
     #[inline]
     pub(crate) fn load(&mut self, packed: &Packed<'_>) {
         self.len = packed.bytes.len();
@@ -184,19 +182,19 @@ impl PackedBuf {
         &self.bytes[..self.len]
     }
 
-    /// What it holds so far, to read.
+    /// Returns a read-only view.
     #[inline]
     pub(crate) fn view(&self) -> Packed<'_> {
         Packed { bytes: self.as_bytes(), at: self.at }
     }
 
-    /// Entries.
+    /// Returns the number of entries.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         count_of(&self.bytes)
     }
 
-    /// The place of entry `index`, or the one after the last.
+    /// Returns the offset of entry `index`, which may equal the length.
     pub(crate) fn spot(&self, index: usize) -> Result<Spot, Damage> {
         self.skip(Spot(COUNT_BYTES), index)
     }
@@ -221,14 +219,14 @@ impl PackedBuf {
         added
     }
 
-    /// Puts another entry in the place of the one at `spot`.
+    /// Replaces the entry at `spot`.
     #[inline]
     pub(crate) fn replace(&mut self, spot: Spot, entry: &[u8]) -> Result<bool, Damage> {
         let Spot(end) = self.skip(spot, 1)?;
         Ok(self.splice(spot.0, end, entry))
     }
 
-    /// Takes `count` entries out, from the one at `spot` on.
+    /// Removes `count` entries starting at `spot`.
     #[inline]
     pub(crate) fn remove(&mut self, spot: Spot, count: usize) -> Result<(), Damage> {
         let Spot(end) = self.skip(spot, count)?;
@@ -363,7 +361,7 @@ mod tests {
         for cut in 2..whole.len() {
             assert_eq!(read(&whole[..cut]), Err(Damage(7)), "cut at {cut}");
         }
-        // Each length and the count; bytes of entries are the checksum's affair.
+        // Corrupt the count and each length. Payload bytes are covered by the checksum.
         for (at, values) in [(0, 0..=255), (2, 0..=255), (8, 0..=255), (9, 0..=255), (10, 0..=255)]
         {
             for value in values {

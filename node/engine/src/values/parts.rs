@@ -1,4 +1,4 @@
-//! The parts of collections, as comparisons and merges see them: by name, or in a row.
+//! Uniform views of collections for diffs and merges: keyed or sequential.
 
 use cairn_store::{Record, Result, Store, Tree, Type, Value, View};
 
@@ -10,10 +10,11 @@ use super::stream::Stream;
 use super::zset::ZSet;
 use crate::base::failure::Outcome;
 
-/// Members up to which a collection is compared whole. A small hash shows its fields in their order then.
+/// Collections with at most this many members are compared in full, which keeps a small hash's
+/// field order.
 const COMPARED_WHOLE_MAX: u64 = 128;
 
-/// The content that a collection has under a name.
+/// The value of one element of a keyed collection.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Part {
     Field {
@@ -27,7 +28,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// The most that it adds to the content.
+    /// Returns an upper bound on the element's accounted size.
     pub(crate) fn cost(&self, name: &[u8]) -> u64 {
         match self {
             Part::Field { value, .. } => Store::member_cost(name.len(), value.len() as u64),
@@ -38,7 +39,7 @@ impl Part {
     }
 }
 
-/// Is shown a name with its old and its new content.
+/// Callback for a changed name, with its old and new value.
 pub(crate) type EachChange<'e> = dyn FnMut(&[u8], Option<Part>, Option<Part>) -> Outcome + 'e;
 
 /// A hash, a set, a sorted set or a module's value.
@@ -85,7 +86,8 @@ impl<'a> ByName<'a> {
         })
     }
 
-    /// Shows the names under which it differs from `old`. Their order does not depend on the blocks that both share.
+    /// Calls `each` for every name whose value differs from `old`. The order is independent of
+    /// which blocks they share.
     pub(crate) fn changes_since(&self, old: &ByName<'a>, each: &mut EachChange<'_>) -> Outcome {
         for name in self.unshared_names(old)? {
             let (was, is) = (old.get(&name)?, self.get(&name)?);
@@ -151,7 +153,7 @@ impl<'a> Sequence<'a> {
         }
     }
 
-    /// The elements from a place on.
+    /// Returns the elements from index `from` on.
     pub(crate) fn elements(&self, from: u64) -> impl Iterator<Item = Result<Value<'a>>> {
         (from..self.len()).step_by(PAGE_ELEMENTS as usize).flat_map(move |from| {
             let page = match self {
@@ -163,12 +165,12 @@ impl<'a> Sequence<'a> {
         })
     }
 
-    /// Copies of the same.
+    /// Like `elements`, but returns owned copies.
     pub(crate) fn copies(&self, from: u64) -> Result<Vec<Vec<u8>>> {
         self.elements(from).map(|element| element?.to_vec()).collect()
     }
 
-    /// How many elements both begin with.
+    /// Returns the length of the common prefix.
     pub(crate) fn common_head(&self, other: &Sequence<'a>) -> Result<u64> {
         let mut count = 0;
         for (own, other) in self.elements(0).zip(other.elements(0)) {

@@ -1,8 +1,8 @@
-//! Sets: which encoding one reports.
+//! The reported encoding of sets.
 //!
-//! As in Redis 7.2, a set of few integers is an `intset`, one of few short members a `listpack`, any
-//! other a `hashtable`, and it never goes back. How it is kept does not depend on that: see
-//! [`members`](super::members).
+//! As in Redis 7.2, a small set of integers is an `intset`, a small set of short members a
+//! `listpack`, and any other a `hashtable`. Conversions are one-way. The actual storage is
+//! independent of that: see [`members`](super::members).
 
 use cairn_protocol::number::parse_i64;
 use cairn_store::Encoding;
@@ -21,8 +21,7 @@ pub(crate) fn encoding_for(limits: SetLimits, first: &[u8], count: u64) -> Encod
     }
 }
 
-/// Whether a set of that encoding becomes a hashtable because so many members are being added at
-/// once, new or not.
+/// Returns whether adding `count` members at once forces `hashtable`, even if they already exist.
 pub(crate) fn is_too_small_for(limits: SetLimits, encoding: Encoding, count: u64) -> bool {
     match encoding {
         Encoding::Intset => count > limits.intset_entries,
@@ -31,7 +30,7 @@ pub(crate) fn is_too_small_for(limits: SetLimits, encoding: Encoding, count: u64
     }
 }
 
-/// The encoding of a set that has got `member` and has `len` members now.
+/// Returns the encoding after adding `member`, which brings the set to `len` members.
 #[inline]
 pub(crate) fn encoding_with(
     limits: SetLimits,
@@ -65,7 +64,7 @@ pub(crate) fn encoding_of<'m>(
     })
 }
 
-/// Adds a member; says whether it is new.
+/// Adds a member, and returns whether it is new.
 #[inline]
 pub(crate) fn add(
     limits: SetLimits,

@@ -31,7 +31,7 @@ pub(crate) fn text_encoding(value: &[u8]) -> Encoding {
     if value.len() <= EMBSTR_BYTES_MAX { Encoding::Embstr } else { Encoding::Raw }
 }
 
-/// Refuses keys that hold something else.
+/// Fails with WRONGTYPE unless the record is a string.
 #[inline]
 pub(crate) fn require(record: &Record<'_>) -> Outcome {
     if record.ty() == Type::String { Ok(()) } else { Err(WireError::WrongType.into()) }
@@ -51,7 +51,7 @@ pub(crate) fn reply(record: &Record<'_>, w: &mut Writer<'_>) -> Outcome {
     Ok(reply_value(record.value(), w)?)
 }
 
-/// Replies with a value that is a string, whatever it lies beside.
+/// Replies with any stored value as a bulk string.
 #[inline]
 pub(crate) fn reply_value(value: Value<'_>, w: &mut Writer<'_>) -> cairn_store::Result<()> {
     match value {
@@ -69,7 +69,7 @@ pub(crate) fn reply_range(record: &Record<'_>, range: Range<u64>, w: &mut Writer
 }
 
 fn reply_part(value: Value<'_>, range: Range<u64>, w: &mut Writer<'_>) -> cairn_store::Result<()> {
-    // On a replica nobody waits for the bytes.
+    // Followers discard the reply, so skip the read.
     if w.is_suppressed() {
         return Ok(());
     }

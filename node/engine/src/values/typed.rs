@@ -1,5 +1,5 @@
-//! A value of any type. Its arms are the engine's table of types: how each is opened, counted, compared and written
-//! in Redis's form.
+//! A value of any type, with the per-type dispatch for opening, counting, comparing and RDB
+//! serialization.
 
 use cairn_protocol::WireError;
 use cairn_store::{Record, Type, Value, View};
@@ -22,7 +22,7 @@ pub(crate) enum Typed<'a> {
     Hash(Members<'a>),
     Stream(Stream<'a>),
     Json(Document<'a>),
-    /// Its description.
+    /// The artifact's descriptor.
     Artifact(Value<'a>),
     Module(Module<'a>),
 }
@@ -42,7 +42,7 @@ impl<'a> Typed<'a> {
         })
     }
 
-    /// Its elements.
+    /// Returns the number of elements.
     pub(crate) fn len(&self) -> u64 {
         match self {
             Typed::String(_) | Typed::Json(_) | Typed::Artifact(_) => 1,
@@ -54,7 +54,7 @@ impl<'a> Typed<'a> {
         }
     }
 
-    /// Whether a key of the same type holds the same.
+    /// Compares with another record of the same type.
     fn equals(&self, view: &View<'a>, other: &Record<'a>) -> Outcome<bool> {
         Ok(match self {
             Typed::String(own) | Typed::Artifact(own) => same_bytes(*own, other.value())?,
@@ -72,7 +72,7 @@ impl<'a> Typed<'a> {
         })
     }
 
-    /// The byte that stands before it in Redis's form.
+    /// Returns the RDB type byte.
     pub(super) fn kind(&self) -> Outcome<u8> {
         Ok(match self {
             Typed::String(_) => write::STRING,
@@ -86,7 +86,7 @@ impl<'a> Typed<'a> {
         })
     }
 
-    /// All of that form behind the kind, if it can only be made at once.
+    /// Returns the whole RDB body, for types that cannot be streamed.
     pub(super) fn written_whole(&self) -> Outcome<Option<Vec<u8>>> {
         Ok(match self {
             Typed::Stream(stream) => Some(serial::written(stream, Target::Older)?.bytes),
@@ -95,7 +95,7 @@ impl<'a> Typed<'a> {
         })
     }
 
-    /// Shows all of that form behind the kind.
+    /// Calls `each` with the chunks of the RDB body.
     pub(super) fn each_piece(&self, each: &mut EachPiece<'_>) -> Outcome {
         let len = write::length(self.len());
         match self {
@@ -138,17 +138,17 @@ fn no_form() -> Failure {
     Failure::reply("ERR an artifact has no form for DUMP: read it with CAIRN.READ")
 }
 
-/// Whether two keys of a view have the same type and value. Their names and deadlines do not count.
+/// Returns whether two records have the same type and value, ignoring their keys and TTLs.
 pub(crate) fn same_value<'a>(view: &View<'a>, a: &Record<'a>, b: &Record<'a>) -> Outcome<bool> {
     let is_alike = a.value().as_inline().is_some_and(|bytes| Some(bytes) == b.value().as_inline());
     Ok(a.ty() == b.ty()
         && (is_alike || a.offset() == b.offset() || Typed::of(view, a)?.equals(view, b)?))
 }
 
-/// What a value is made of, as it stands behind its kind.
+/// A chunk of a value's RDB body.
 pub(crate) enum Piece<'p> {
     Short(&'p [u8]),
-    /// It may lie in pieces of its own.
+    /// A stored value, which may not be contiguous.
     Long(Value<'p>),
 }
 

@@ -69,7 +69,7 @@ fn avalanche(hash: u64) -> u64 {
     hash ^ hash >> 32
 }
 
-/// That of XXH64, for the shortest input.
+/// XXH64's avalanche, used for the shortest inputs.
 fn avalanche_of_few(hash: u64) -> u64 {
     let hash = (hash ^ hash >> 33).wrapping_mul(PRIME64[1]);
     let hash = (hash ^ hash >> 29).wrapping_mul(PRIME64[2]);
@@ -120,10 +120,10 @@ fn short(bytes: &[u8]) -> u64 {
     }
 }
 
-/// The hash of longer input, which may come in pieces.
+/// A streaming hasher for long input.
 struct Long {
     lanes: [u64; 8],
-    /// What has come of the block that is not full yet, or not followed by anything yet.
+    /// The current block, buffered until more input follows it.
     held: Vec<u8>,
     /// The last stripe before it.
     before: [u8; STRIPE],
@@ -180,10 +180,10 @@ impl Long {
     }
 }
 
-/// The hash of `len` bytes, which `read` hands over in pieces, in order.
+/// Hashes `len` bytes, which `read` supplies in consecutive chunks.
 ///
 /// # Errors
-/// That of `read`.
+/// Any error from `read`.
 pub(crate) fn hash_of<E>(
     len: u64,
     read: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<(), E>,

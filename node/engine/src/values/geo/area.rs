@@ -1,4 +1,4 @@
-//! What a search covers, and the few cells in which it must look.
+//! Search areas, and the geohash cells that cover them.
 
 use super::cell::Bounds;
 use super::window::Window;
@@ -17,13 +17,12 @@ pub(crate) enum Shape {
         width: f64,
         height: f64,
     },
-    /// Its vertices. Its sides are straight on a map on which all degrees are as long, and it never crosses
-    /// the 180th meridian.
+    /// The vertices. Edges are straight in an equirectangular projection, and never cross the
+    /// antimeridian.
     Polygon(Vec<Position>),
 }
 
-/// A circle, or a box whose sides run north and east, around a place; or a polygon, whose centre is in the
-/// middle of its vertices.
+/// A circle or axis-aligned box around a point, or a polygon with the centroid of its vertices.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Area {
     pub(crate) centre: Position,
@@ -33,7 +32,7 @@ pub(crate) struct Area {
 impl Area {
     /// The area between these vertices.
     pub(crate) fn polygon(vertices: Vec<Position>) -> Area {
-        // Distances along the sphere count from below the middle of what lies in it.
+        // The centre is the vertices' 3D centroid, projected onto the sphere.
         let mut sum = [0.0; 3];
         for vertex in &vertices {
             let (east, north) = (radians(vertex.longitude), radians(vertex.latitude));
@@ -71,8 +70,8 @@ impl Area {
         }
     }
 
-    /// The cells that together cover the area, in the order in which Redis looks into them: that of the
-    /// centre, and those of its eight neighbours that the area reaches.
+    /// Returns the cells that cover the area, in Redis's search order: the centre cell, then those
+    /// of its eight neighbours that the area reaches.
     pub(crate) fn cells(&self) -> Vec<Cell> {
         const NEIGHBOURS: [(i32, i32); 8] =
             [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
@@ -98,7 +97,7 @@ impl Area {
         cells
     }
 
-    /// Tells of most places on which side of the area's edge they lie, without any trigonometry.
+    /// Returns a filter that classifies most points as inside or outside without trigonometry.
     pub(crate) fn window(&self) -> Window {
         let circle = match self.shape {
             Shape::Circle { radius } => Some((self.centre, radius)),
@@ -107,8 +106,8 @@ impl Area {
         Window::new(self.bounds(), circle)
     }
 
-    /// The least rectangle of degrees around the area, or about that: nearer to the equator a degree is
-    /// longer, so the side that is farther from it decides.
+    /// Returns the approximate bounding box in degrees. The edge farther from the equator
+    /// determines the width, since degrees of longitude are shorter there.
     fn bounds(&self) -> Bounds {
         let (width, height) = match self.shape {
             Shape::Polygon(ref vertices) => return bounds_of(vertices),
@@ -161,7 +160,7 @@ impl Area {
     }
 }
 
-/// The least rectangle of degrees that has all these places.
+/// Returns the bounding box of the points.
 fn bounds_of(places: &[Position]) -> Bounds {
     let least = |of: fn(&Position) -> f64| places.iter().map(of).fold(f64::INFINITY, f64::min);
     let greatest =
@@ -174,7 +173,7 @@ fn bounds_of(places: &[Position]) -> Bounds {
     }
 }
 
-/// Whether a place lies in a polygon: whoever goes east from there crosses its sides an odd number of times.
+/// Point-in-polygon test: casts a ray east and counts edge crossings.
 fn is_between(vertices: &[Position], place: Position) -> bool {
     let Some(mut from) = vertices.last() else { return false };
     let mut is_inside = false;

@@ -1,16 +1,16 @@
-//! The grids that positions are numbered by.
+//! Geohash grid cells.
 
 use super::Position;
 
-/// Halvings of the world, each way, down to the finest grid.
+/// Bits per coordinate in the finest grid.
 const STEPS: u32 = 26;
 /// The latitude of the poles, to which geohashes reach.
 const POLE: f64 = 90.0;
 
-/// A rectangle of the grid that comes of halving the map `step` times each way.
+/// A cell of the grid with `step` bits per coordinate.
 ///
-/// Its number has the bits of both coordinates in turn, so that cells which lie together mostly have
-/// numbers that lie together, and those of a finer grid that lie in it follow one another.
+/// Its number interleaves the bits of both coordinates (Morton order). Nearby cells mostly have
+/// nearby numbers, and a cell's subcells are numbered consecutively.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cell {
     /// From the west.
@@ -20,7 +20,7 @@ pub(crate) struct Cell {
     step: u32,
 }
 
-/// Where a cell lies, in degrees.
+/// A bounding box, in degrees.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) west: f64,
@@ -51,7 +51,7 @@ impl Cell {
         Cell { x, y: at(place.latitude, latitude_max), step }
     }
 
-    /// The cell of the finest grid that a score is the number of.
+    /// Decodes a score into a cell of the finest grid.
     pub(super) fn of_score(score: f64) -> Cell {
         let number = as_u64(score);
         Cell { x: joined(number >> 1), y: joined(number), step: STEPS }
@@ -61,14 +61,13 @@ impl Cell {
         spread(self.x) << 1 | spread(self.y)
     }
 
-    /// The scores of positions in the cell: from the first up to the second, which lies outside.
+    /// Returns the half-open range of scores in the cell.
     pub(crate) fn scores(self) -> (f64, f64) {
         let finer = 2 * (STEPS - self.step);
         ((self.number() << finer) as f64, ((self.number() + 1) << finer) as f64)
     }
 
-    /// The cell so many columns to the east and so many rows to the north. The grid has no ends: what
-    /// follows its last column is its first.
+    /// Returns the cell `east` columns and `north` rows away. The grid wraps around.
     pub(super) fn beside(self, east: i32, north: i32) -> Cell {
         let last = (1u32 << self.step) - 1;
         let moved = |at: u32, by: i32| match by {
@@ -91,7 +90,7 @@ impl Cell {
         }
     }
 
-    /// Its middle; that of the nearest cell of the map for one that lies outside.
+    /// Returns the cell's centre, clamped to the map.
     pub(super) fn centre(self) -> Position {
         let Bounds { west, east, south, north } = self.bounds();
         let within = |degrees: f64, max: f64| degrees.clamp(-max, max);
@@ -102,19 +101,19 @@ impl Cell {
     }
 }
 
-/// A score as an unsigned number. Sorted sets have scores that are none, and Redis leaves it to the machine
-/// what they become; this is what x86-64 makes of them.
+/// Converts a score to `u64`. For out-of-range scores, Redis's cast is platform-dependent; this
+/// matches x86-64.
 fn as_u64(score: f64) -> u64 {
     const HALF: f64 = (1u64 << 63) as f64;
     match score {
-        // Negative ones wrap around; Rust takes the least for what is less.
+        // Negative scores saturate at `i64::MIN`, then wrap around.
         _ if score < HALF => score as i64 as u64,
         _ if score < 2.0 * HALF => score as u64,
         _ => 0,
     }
 }
 
-/// How far bits move when 32 are spread over 64, and which places they may be in then.
+/// Shifts and masks for spreading 32 bits over 64.
 const SPREAD: [(u32, u64); 5] = [
     (16, 0x0000_ffff_0000_ffff),
     (8, 0x00ff_00ff_00ff_00ff),
@@ -123,12 +122,12 @@ const SPREAD: [(u32, u64); 5] = [
     (1, 0x5555_5555_5555_5555),
 ];
 
-/// The bits, each with a zero above it.
+/// Moves the bits to the even positions.
 fn spread(bits: u32) -> u64 {
     SPREAD.iter().fold(bits.into(), |bits, (by, places)| (bits | bits << by) & places)
 }
 
-/// Every second bit, from the lowest on.
+/// Extracts the bits at even positions.
 fn joined(bits: u64) -> u32 {
     let places = SPREAD.iter().rev().skip(1).map(|(_, places)| *places).chain([u32::MAX.into()]);
     let moves = SPREAD.iter().rev().map(|(by, _)| by).zip(places);

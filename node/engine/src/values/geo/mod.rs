@@ -1,10 +1,10 @@
-//! Positions on the earth, as sorted sets hold them: the score is the number of the [`Cell`] of the finest
-//! grid that a position lies in.
+//! Geographic positions in sorted sets. The score is the number of the finest [`Cell`] that
+//! contains the position.
 //!
-//! Replicas must agree on each bit of a distance, and a machine's libc is not replicated. So sine, cosine
-//! and arcsine come from the crate `libm`; what else is done here with doubles IEEE 754 defines exactly.
+//! Distances must be bit-identical on all replicas, whose libc may differ. So sine, cosine and
+//! arcsine come from the `libm` crate; IEEE 754 defines all other operations used here exactly.
 //!
-//! Sources: the GEOADD, GEODIST and GEOSEARCH pages; the haversine formula; Morton's order.
+//! Sources: the GEOADD, GEODIST and GEOSEARCH pages; the haversine formula; Morton order.
 
 mod area;
 mod cell;
@@ -16,7 +16,7 @@ pub(crate) use window::Side;
 
 use std::f64::consts::PI;
 
-/// Metres, of a sphere that comes close to the earth.
+/// Radius of the sphere that approximates the earth.
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 
 /// A place on the earth, in degrees.
@@ -31,14 +31,14 @@ impl Position {
     /// Where Web Mercator's square map of the world ends.
     pub(crate) const LATITUDE_MAX: f64 = 85.05112878;
 
-    /// `None` for what lies outside of the map.
+    /// Returns `None` if the coordinates are out of range.
     pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Position> {
         let is_inside =
             longitude.abs() <= Self::LONGITUDE_MAX && latitude.abs() <= Self::LATITUDE_MAX;
         is_inside.then_some(Position { longitude, latitude })
     }
 
-    /// The position that a score stands for. Any score does, also one that no position has.
+    /// Decodes a score. Any score decodes, even one that no position encodes to.
     pub(crate) fn of_score(score: f64) -> Position {
         Cell::of_score(score).centre()
     }
@@ -48,8 +48,8 @@ impl Position {
         Cell::finest(self).number() as f64
     }
 
-    /// The eleven letters by which the rest of the world knows the position. They hold 55 bits, of which
-    /// the last five are not known here.
+    /// Returns the standard 11-character geohash. The last five of its 55 bits are unknown, and set
+    /// to zero.
     pub(crate) fn geohash(self) -> [u8; 11] {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let number = Cell::of_globe(self).number();
@@ -60,7 +60,7 @@ impl Position {
         text
     }
 
-    /// Metres to another position, along the sphere.
+    /// Returns the great-circle distance in metres.
     pub(crate) fn distance_m(self, other: Position) -> f64 {
         let east = libm::sin((radians(other.longitude) - radians(self.longitude)) / 2.0);
         if east == 0.0 {
@@ -69,7 +69,7 @@ impl Position {
         let (from, to) = (radians(self.latitude), radians(other.latitude));
         let north = libm::sin((to - from) / 2.0);
         let square = north * north + libm::cos(from) * libm::cos(to) * east * east;
-        // Between opposite places rounding may bring more than 1, which no angle has as its sine.
+        // For antipodal points, rounding can exceed the domain of `asin`.
         2.0 * EARTH_RADIUS_M * libm::asin(libm::sqrt(square).min(1.0))
     }
 

@@ -1,29 +1,29 @@
-//! On which side of an area's edge a place lies, as far as a few multiplications tell. Only places near the edge need
-//! their distance then.
+//! A cheap inside/outside prefilter for geo searches. Only points near the area's edge need an
+//! exact distance.
 
 use super::cell::Bounds;
 use super::{EARTH_RADIUS_M, Position, radians};
 
-/// Degrees that rounding may come to, with much to spare.
+/// A generous margin for rounding errors, in degrees.
 const MARGIN: f64 = 1e-6;
 /// The same in metres, for the radius of a circle.
 const MARGIN_M: f64 = 0.001;
-/// Half of the widest window that leaves out longitudes, in degrees.
+/// Maximum half-width, in degrees, at which a window filters by longitude.
 const WINDOW_MAX: f64 = 34.0;
 
-/// Where a place lies.
+/// A point's position relative to an area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Inside,
     Outside,
-    /// Its distance decides.
+    /// The exact distance is needed.
     Unknown,
 }
 
-/// A rectangle of degrees that has all of an area.
+/// A bounding box of an area, in degrees.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
-    /// The meridian in its middle, and how far it reaches east and west of it.
+    /// The central meridian and the half-width.
     middle: f64,
     reach: f64,
     south: f64,
@@ -70,7 +70,7 @@ impl Window {
         let cos = |latitude: f64| libm::cos(radians(latitude));
         let nearest_to_equator = self.south.max(0.0).min(self.north);
         let farthest = self.south.abs().max(self.north.abs());
-        // Half of the greatest angle in the window, and the least that a sine is of such an angle.
+        // Half the largest angle in the window, and a lower bound on `sin(x) / x` up to it.
         let widest = radians(self.reach.max((self.north - self.south) / 2.0)) / 2.0;
         let least = 1.0 - widest * widest / 6.0;
         let ellipse = |latitude: f64, radius: f64, part: f64| {
@@ -84,7 +84,7 @@ impl Window {
         }
     }
 
-    /// Where a place lies.
+    /// Classifies a point.
     #[inline]
     pub(crate) fn side_of(&self, place: Position) -> Side {
         let beside = (place.longitude - self.middle).abs();

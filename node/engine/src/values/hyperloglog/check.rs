@@ -1,16 +1,16 @@
-//! What PFSELFTEST looks at.
+//! The checks of PFSELFTEST.
 
 use super::{DENSE_BYTES, REGISTERS, Sketch};
 
-/// Elements up to which counts are compared with the truth.
+/// Largest cardinality tested.
 const ELEMENTS: u64 = 100_000;
-/// A count is off by 0.81 % on average; four times that is beyond chance.
+/// Four times the standard error of 0.81%.
 const ERROR_MAX: f64 = 0.0325;
 
-/// Whether registers keep to themselves, and counts are about right in both encodings.
+/// Checks that registers are independent, and that both encodings estimate accurately.
 ///
 /// # Errors
-/// What is not so.
+/// A description of the failed check.
 pub(crate) fn check() -> Result<(), String> {
     let mut sketch = Sketch::new();
     sketch.make_dense();

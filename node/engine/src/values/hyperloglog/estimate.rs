@@ -1,8 +1,9 @@
-//! What registers tell of how many elements there were, and the hash that leads to them.
+//! Cardinality estimation, and the element hash.
 //!
-//! Doubles are added, multiplied, divided, and their roots taken: of these IEEE 754 says every bit, so
-//! that all machines answer alike. Source: Ertl, "New cardinality estimation algorithms for HyperLogLog
-//! sketches", arXiv:1702.01284, algorithm 6; MurmurHash64A by Austin Appleby.
+//! This uses only addition, multiplication, division and square roots, which IEEE 754 defines
+//! exactly, so all machines get the same result. Source: Ertl, "New cardinality estimation
+//! algorithms for HyperLogLog sketches", arXiv:1702.01284, algorithm 6; MurmurHash64A by Austin
+//! Appleby.
 
 use super::{RANK_BITS, REGISTERS};
 
@@ -27,7 +28,7 @@ impl Histogram {
         self.0[usize::from(value & 0x3f)] += registers as u32;
     }
 
-    /// How many different elements there were, about.
+    /// Returns the estimated cardinality.
     pub(super) fn estimate(&self) -> u64 {
         let all = REGISTERS as f64;
         let of = |value: usize| f64::from(self.0[value]);
@@ -37,12 +38,12 @@ impl Histogram {
         }
         sum += all * sigma(of(0) / all);
         let estimate = (ALPHA * all * all / sum).round();
-        // Registers that no hash explains may come to infinity, which Redis answers as the least integer.
+        // Impossible register values can yield infinity, which Redis reports as `i64::MIN`.
         if estimate.is_finite() { estimate as u64 } else { 1 << 63 }
     }
 }
 
-/// Of the part of registers that are zero.
+/// Ertl's sigma. `x` is the fraction of registers that are zero.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -59,7 +60,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// Of the part of registers that hold less than the highest rank.
+/// Ertl's tau. `x` is the fraction of registers below the maximum rank.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

@@ -1,15 +1,15 @@
-//! HyperLogLogs in Redis's own representation, so that a string of the one is a sketch to the other.
+//! HyperLogLogs, byte-compatible with Redis.
 //!
 //! | bytes | |
 //! |---|---|
 //! | 0..4 | `HYLL` |
 //! | 4 | encoding: 0 dense, 1 sparse |
 //! | 5..8 | unused |
-//! | 8..16 | the last count, little-endian; its highest bit says that registers have changed since |
-//! | 16.. | 16384 registers: of 6 bits each (dense), or as [runs](sparse) |
+//! | 8..16 | cached cardinality, little-endian; the highest bit marks it as stale |
+//! | 16.. | 16384 registers: 6 bits each (dense), or [run-length encoded](sparse) |
 //!
-//! Source: the comment that opens Redis's hyperloglog.c, and Heule, Nunkesser, Hall, "HyperLogLog in
-//! Practice", 2013.
+//! Source: the comment that opens Redis's hyperloglog.c, and Heule, Nunkesser, Hall, "HyperLogLog
+//! in Practice", 2013.
 
 mod check;
 mod estimate;
@@ -28,17 +28,17 @@ use crate::base::failure::{Failure, Outcome};
 /// Bits of a hash that choose the register.
 const INDEX_BITS: u32 = 14;
 pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
-/// The rest of a hash: a register holds the place of the first one among them.
+/// The remaining hash bits. A register holds the position of the first set bit among them.
 const RANK_BITS: u32 = 64 - INDEX_BITS;
 const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
 const COUNT_AT: usize = 8;
-/// The highest byte of the last count.
+/// Offset of the highest byte of the cached cardinality.
 const STALE_AT: usize = 15;
 const STALE: u8 = 0x80;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// Of a dense sketch, the longest that there is.
+/// Size of a dense sketch, the largest encoding.
 pub(crate) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS / 4 * 3;
 /// A sparse one that would be longer becomes dense: `hll-sparse-max-bytes`. Replicas must agree on it.
 const SPARSE_BYTES_MAX: usize = 3000;
@@ -46,21 +46,21 @@ const SPARSE_BYTES_MAX: usize = 3000;
 /// All registers, a byte each.
 pub(crate) type Registers = [u8; REGISTERS];
 
-/// A sound sketch: whoever made the string, its runs come to all registers.
+/// A validated sketch: its runs cover exactly all registers.
 #[derive(Debug, Clone)]
 pub(crate) struct Sketch<'a>(Cow<'a, [u8]>);
 
-/// A change of one register, told without a copy of the sketch.
+/// An update of one register that avoids copying the sketch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Patch {
-    /// The register holds enough.
+    /// The register is unchanged.
     Nothing,
     /// These bytes go to this offset of the string.
     At(u64, [u8; 3]),
 }
 
 impl Sketch<'static> {
-    /// A sketch of nothing.
+    /// Creates an empty sketch.
     pub(crate) fn new() -> Sketch<'static> {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes[..4].copy_from_slice(b"HYLL");
@@ -74,7 +74,7 @@ impl<'a> Sketch<'a> {
     /// The sketch that a key holds.
     pub(crate) fn of(record: &Record<'a>) -> Outcome<Sketch<'a>> {
         string::require(record)?;
-        // Of a longer string no more is read than shows what it is not.
+        // For a chunked string, read only the header first.
         let len = record.value().len();
         let header = match record.value() {
             Value::Inline(bytes) => Cow::Borrowed(bytes),
@@ -92,7 +92,7 @@ impl<'a> Sketch<'a> {
         if !is_one {
             return Err(Failure::reply("WRONGTYPE Key is not a valid HyperLogLog string value."));
         }
-        // No run is shorter than a byte, nor is a register without one.
+        // A sparse sketch needs at most one byte per register.
         if len <= (HEADER_BYTES + REGISTERS) as u64 {
             let sketch = Sketch(string::bytes(record)?);
             if sketch.is_dense() || sparse::is_sound(&sketch.0[HEADER_BYTES..]) {
@@ -102,17 +102,16 @@ impl<'a> Sketch<'a> {
         Err(Failure::reply("INVALIDOBJ Corrupted HLL object detected"))
     }
 
-    /// The string that is kept.
+    /// Returns the bytes to store.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0.into_owned()
     }
 
-    /// Whether each register has its place.
     pub(crate) fn is_dense(&self) -> bool {
         self.0[ENCODING_AT] == DENSE
     }
 
-    /// Shows runs of equal registers in order, which a dense sketch has one of for each register.
+    /// Calls `show` for each run of equal registers. A dense sketch yields one run per register.
     pub(crate) fn for_each(&self, mut show: impl FnMut(Run)) {
         let mut rest = &self.0[HEADER_BYTES..];
         if !self.is_dense() {
@@ -130,7 +129,7 @@ impl<'a> Sketch<'a> {
         }
     }
 
-    /// How many different elements were added, about.
+    /// Returns the estimated cardinality.
     pub(crate) fn count(&self) -> u64 {
         if self.0[STALE_AT] & STALE == 0 {
             let count = self.0[COUNT_AT..HEADER_BYTES].iter().rev();
@@ -141,7 +140,7 @@ impl<'a> Sketch<'a> {
         histogram.estimate()
     }
 
-    /// Adds an element; says whether that changed a register.
+    /// Adds an element, and returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
         let (index, rank) = place(element);
         self.raise(index, rank)
@@ -160,7 +159,7 @@ impl<'a> Sketch<'a> {
         Some(Patch::At(at as u64, with_register(*self.0[at..].first_chunk()?, shift, rank)))
     }
 
-    /// Has a register hold `value` at least; says whether it held less.
+    /// Raises a register to at least `value`, and returns whether it changed.
     pub(crate) fn raise(&mut self, index: usize, value: u8) -> bool {
         if !self.is_dense() {
             match sparse::raise(&self.0, index, value) {
@@ -181,12 +180,12 @@ impl<'a> Sketch<'a> {
         true
     }
 
-    /// The last count is no longer that of the registers.
+    /// Marks the cached cardinality as stale.
     pub(crate) fn forget_count(&mut self) {
         self.0.to_mut()[STALE_AT] |= STALE;
     }
 
-    /// Gives each register its place.
+    /// Converts to the dense encoding.
     pub(crate) fn make_dense(&mut self) {
         if self.is_dense() {
             return;
@@ -204,7 +203,7 @@ impl<'a> Sketch<'a> {
         self.0 = bytes.into();
     }
 
-    /// Has each of `registers` hold at least what it does here.
+    /// Merges into `registers`, taking the maximum of each.
     pub(crate) fn merge_into(&self, registers: &mut Registers) {
         let mut index = 0;
         self.for_each(|run| {
@@ -215,14 +214,14 @@ impl<'a> Sketch<'a> {
     }
 }
 
-/// How many different elements several sketches have seen that were merged, about.
+/// Returns the estimated cardinality of merged registers.
 pub(crate) fn count_of(registers: &Registers) -> u64 {
     let mut histogram = Histogram::default();
     registers.iter().for_each(|value| histogram.add(*value, 1));
     histogram.estimate()
 }
 
-/// Four registers lie in three bytes, the first in the lowest bits.
+/// Returns a register's byte offset and shift. Four registers share three bytes, lowest bits first.
 fn group(index: usize) -> (usize, usize) {
     (HEADER_BYTES + index / 4 * 3, index % 4 * 6)
 }
@@ -247,10 +246,10 @@ fn with_register([a, b, c]: [u8; 3], shift: usize, value: u8) -> [u8; 3] {
     [a, b, c]
 }
 
-/// The register of an element, and what that must hold at least.
+/// Returns an element's register index and rank.
 fn place(element: &[u8]) -> (usize, u8) {
     let hash = estimate::hash(element);
-    // The bit beyond the last bounds the rank of a hash that ends with zeros.
+    // A sentinel bit bounds the rank if the remaining bits are all zero.
     let rest = hash >> INDEX_BITS | 1 << RANK_BITS;
     (hash as usize & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)
 }

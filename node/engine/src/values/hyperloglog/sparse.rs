@@ -1,4 +1,4 @@
-//! Registers as runs of equal ones, in one or two bytes each:
+//! The sparse encoding: runs of equal registers, in one or two bytes each.
 //!
 //! | bits | |
 //! |---|---|
@@ -6,18 +6,18 @@
 //! | `01llllll llllllll` | up to 16384 zeros |
 //! | `1vvvvvll` | up to 4 registers that hold 1 to 32 |
 //!
-//! Each number is one less than what it stands for. Which of the ways to write the same registers is
-//! taken follows from the order in which they were raised, as it does in Redis.
+//! Lengths and values are stored minus one. As in Redis, the encoding is not canonical: it depends
+//! on the order of updates.
 
 use super::{HEADER_BYTES, REGISTERS, SPARSE_BYTES_MAX};
 
-/// Zeros that one byte stands for.
+/// Maximum length of a one-byte run of zeros.
 const SHORT_ZEROS_MAX: usize = 64;
-/// Registers other than zeros that a run may have.
+/// Maximum length of a nonzero run.
 const VALUES_MAX: usize = 4;
 /// The highest value that a run may have.
 const VALUE_MAX: u8 = 32;
-/// Runs that are looked at after a change, from the one before it on, whether they can be joined.
+/// Runs checked for merging after an update, starting with the preceding one.
 const JOINED_AMONG: usize = 5;
 
 /// Some registers with the same value.
@@ -28,7 +28,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// The run that `bytes` begin with, and how many of them it takes.
+    /// Decodes the first run, and returns it with its encoded length.
     pub(super) fn first_of(bytes: &[u8]) -> Option<(Run, usize)> {
         Some(match *bytes {
             [byte @ 0x80..=0xff, ..] => {
@@ -56,7 +56,7 @@ impl Run {
     }
 }
 
-/// Whether runs come to all registers and no more.
+/// Returns whether the runs cover exactly all registers.
 pub(super) fn is_sound(mut bytes: &[u8]) -> bool {
     let mut covered = 0;
     while let Some((run, len)) = Run::first_of(bytes) {
@@ -66,16 +66,16 @@ pub(super) fn is_sound(mut bytes: &[u8]) -> bool {
     bytes.is_empty() && covered == REGISTERS
 }
 
-/// What raising a register comes to.
+/// The result of raising a register.
 pub(super) enum Raised {
-    /// It holds as much.
+    /// The register is already at least as high.
     Not,
     To(Edit),
-    /// Runs cannot say it, or would be too long.
+    /// The value or the resulting size is too large for the sparse encoding.
     OnlyDense,
 }
 
-/// Some bytes in the place of a run.
+/// A replacement for one run.
 pub(super) struct Edit {
     at: usize,
     replaced: usize,
@@ -84,14 +84,14 @@ pub(super) struct Edit {
     before: usize,
 }
 
-/// Looks up a register of a sparse sketch, and what its run must become to hold `value`.
+/// Plans raising a register of a sparse sketch to `value`.
 pub(super) fn raise(sketch: &[u8], index: usize, value: u8) -> Raised {
     if value > VALUE_MAX {
         return Raised::OnlyDense;
     }
     let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
     let (run, replaced) = loop {
-        // A sound sketch has a run for each register.
+        // A valid sketch covers every register.
         let Some((run, len)) = Run::first_of(&sketch[at..]) else { return Raised::Not };
         if index < first + run.len {
             break (run, len);
@@ -118,7 +118,7 @@ impl Edit {
     }
 }
 
-/// Makes one run of two side by side that have the same value, where it can be said in one.
+/// Merges adjacent runs of the same value where the result fits one run.
 fn join(sketch: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_AMONG {
         let Some((run, len)) = Run::first_of(&sketch[at..]) else { return };
@@ -127,7 +127,7 @@ fn join(sketch: &mut Vec<u8>, mut at: usize) {
             Some(next)
                 if run.value > 0 && next.value == run.value && run.len + next.len <= VALUES_MAX =>
             {
-                // Both have one byte: the length stands in its lowest bits.
+                // Both runs take one byte, with the length in the low bits.
                 sketch.remove(at);
                 sketch[at] += run.len as u8;
             }

@@ -1,4 +1,4 @@
-//! The bytes that are written when a document changes: all of a short one, and of a long one the parts that differ.
+//! Writes a changed document: a small one whole, and only the modified chunks of a large one.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -7,14 +7,14 @@ use cairn_store::{Edit, Result, Store};
 
 use super::document::{Document, Parts};
 
-/// The longest document that is not cut. A vector of 1,536 doubles fits, with a text beside it.
+/// Maximum size of an unchunked document. It fits a vector of 1,536 doubles plus some text.
 pub(crate) const WHOLE_BYTES_MAX: usize = 16_000;
-/// The longest part: with its header it fills a block of 4 KiB.
+/// Maximum chunk size. With its header, a chunk fills a 4 KiB block.
 pub(crate) const PART_BYTES: usize = 4080;
-/// A part that becomes shorter is joined with the next one.
+/// A chunk that shrinks below this is merged with the next.
 pub(crate) const PART_BYTES_MIN: usize = 1024;
 
-/// Bytes in the place of others.
+/// A replacement for a byte range.
 pub(super) struct Splice<'v> {
     pub(super) range: Range<usize>,
     pub(super) bytes: Cow<'v, [u8]>,
@@ -37,26 +37,26 @@ pub(crate) enum Change {
     Parts {
         /// In the order of the document.
         runs: Vec<Run>,
-        /// The lengths of all parts, if one of them changes.
+        /// The new lengths of all chunks, if any changed.
         lengths: Option<Vec<u8>>,
     },
 }
 
-/// Bytes in the place of neighbouring parts.
+/// A replacement for consecutive chunks.
 pub(crate) struct Run {
     parts: Range<usize>,
     bytes: Vec<u8>,
 }
 
 impl Change {
-    /// The change by splices that are in order and do not overlap. The document then has `len` bytes.
+    /// Builds a change from sorted, non-overlapping splices. `len` is the resulting size in bytes.
     pub(super) fn of(
         document: &Document<'_>,
         splices: &[Splice<'_>],
         len: usize,
     ) -> Result<Change> {
         match document {
-            // A document near the limit does not change its form with each command.
+            // Hysteresis, so that a document near the limit does not keep switching representation.
             Document::Cut(parts) if len > WHOLE_BYTES_MAX / 2 => {
                 let runs = runs_of(document, parts, splices)?;
                 Ok(Change::Parts { lengths: lengths_with(parts, &runs), runs })
@@ -73,7 +73,7 @@ impl Change {
         }
     }
 
-    /// All bytes that the document has after it.
+    /// Returns the whole document with the change applied.
     pub(crate) fn into_whole(self, document: &Document<'_>) -> Result<Vec<u8>> {
         match (self, document) {
             (Change::Whole(bytes), _) => Ok(bytes),
@@ -101,18 +101,18 @@ impl Change {
         }
     }
 
-    /// The most bytes that a key with a document of `len` bytes counts as.
+    /// Returns an upper bound on the accounted size of a key with a document of `len` bytes.
     pub(crate) fn cost_of_whole(key_len: usize, len: u64) -> u64 {
         if Store::holds_inline(key_len, len) && len <= WHOLE_BYTES_MAX as u64 {
             return Store::cost(key_len, len);
         }
         let count = len.div_ceil(PART_BYTES as u64);
         let parts = count * Store::element_cost(PART_BYTES as u64) + Store::element_cost(2 * count);
-        // The blob has the fields of a list in the place of a value.
+        // The blob holds a list header instead of a value.
         Store::cost(key_len, 32) + Store::list_cost() + parts
     }
 
-    /// Writes its parts into the list of a document; those of a whole document into an empty list.
+    /// Writes the chunks to the document's list, which must be empty for a whole document.
     pub(crate) fn write_parts(&self, edit: &mut Edit<'_>) -> Result<()> {
         match self {
             Change::Whole(bytes) => {
@@ -121,7 +121,7 @@ impl Change {
                 cut(bytes).try_for_each(|part| edit.list_push_back(part))
             }
             Change::Parts { runs, lengths } => {
-                // From the end, so that the numbers of the other runs stay right.
+                // In reverse, so that the indexes of the other runs stay valid.
                 runs.iter().rev().try_for_each(|run| run.write(edit))?;
                 lengths.iter().try_for_each(|lengths| edit.list_set(0, lengths).map(drop))
             }
@@ -143,14 +143,14 @@ impl Run {
     }
 }
 
-/// As few parts as can be, of nearly equal lengths.
+/// Splits `bytes` into as few chunks as possible, of nearly equal size.
 fn cut(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let count = bytes.len().div_ceil(PART_BYTES) as u64;
     let border = move |number: u64| (bytes.len() as u64 * number / count) as usize;
     (0..count).map(move |number| &bytes[border(number)..border(number + 1)])
 }
 
-/// A range of the document with the splices made that lie in it.
+/// Returns a range of the document with its splices applied.
 fn spliced(
     document: &Document<'_>,
     range: Range<usize>,
@@ -204,7 +204,7 @@ fn runs_of(
     Ok(runs)
 }
 
-/// The lengths of all parts once the runs are written; None if they stay as they are.
+/// Returns the lengths of all chunks after writing `runs`, or `None` if they are unchanged.
 fn lengths_with(parts: &Parts<'_>, runs: &[Run]) -> Option<Vec<u8>> {
     let old = |numbers: Range<usize>| numbers.map(|number| parts.range(number).len());
     if runs.iter().all(|run| cut(&run.bytes).map(<[u8]>::len).eq(old(run.parts.clone()))) {

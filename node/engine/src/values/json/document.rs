@@ -1,8 +1,9 @@
-//! Where the bytes of a document lie.
+//! Document storage.
 //!
-//! A short document lies in its key's blob. A long one is a list of the store's: the first element has the length of
-//! each part as u16, and the parts follow. They are cut anywhere, so the binary form knows nothing of them. A list
-//! of one element is a short document whose key has left no room for it in the blob.
+//! A small document is inline in its key's blob. A large one is a store list: the first element
+//! holds each chunk's length as a u16, and the chunks follow. Chunk boundaries are arbitrary and
+//! independent of the encoding. A list with one element is a small document that did not fit in the
+//! blob with its key.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,16 +13,16 @@ use cairn_store::{Record, Result, Tree, Type, Value, View};
 use super::form::{HEAD_BYTES_MAX, Head, damaged};
 use super::node::Node;
 
-/// A document, to read.
+/// A read-only document.
 pub(crate) enum Document<'a> {
     Whole(Cow<'a, [u8]>),
     Cut(Parts<'a>),
 }
 
-/// The parts of a long document.
+/// The chunks of a large document.
 pub(crate) struct Parts<'a> {
     tree: Tree<'a>,
-    /// Where in the document each of them ends.
+    /// The end offset of each chunk.
     ends: Vec<u32>,
 }
 
@@ -51,7 +52,7 @@ impl<'a> Document<'a> {
         Ok(Some(Document::Cut(Parts { tree, ends })))
     }
 
-    /// A value in its binary form that no key has.
+    /// Wraps an encoded value that is not stored under a key.
     pub(crate) fn of(bytes: &'a [u8]) -> Document<'a> {
         Document::Whole(Cow::Borrowed(bytes))
     }
@@ -98,18 +99,19 @@ impl<'a> Parts<'a> {
         self.ends.len()
     }
 
-    /// The part that has the byte at `at`; behind the end, the last one.
+    /// Returns the index of the chunk that contains offset `at`, or the last one if `at` is past
+    /// the end.
     pub(super) fn number_at(&self, at: usize) -> usize {
         self.ends.partition_point(|end| *end as usize <= at).min(self.count() - 1)
     }
 
-    /// The bytes of the document that a part has.
+    /// Returns a chunk's byte range in the document.
     pub(super) fn range(&self, number: usize) -> Range<usize> {
         let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
         start as usize..self.ends[number] as usize
     }
 
-    /// The bytes from `at` to the end of their part: one at least.
+    /// Returns the bytes from `at` to the end of its chunk. Never empty.
     fn window(&self, at: usize) -> Result<&'a [u8]> {
         let number = self.number_at(at);
         let (part, range) = (self.tree.element(number as u64 + 1)?, self.range(number));
@@ -122,12 +124,12 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// A place in a document. It reads only the parts whose bytes are asked for.
+/// A position in a document. Loads chunks lazily.
 #[derive(Clone, Copy)]
 pub(super) struct Cursor<'d> {
     parts: Option<&'d Parts<'d>>,
     pub(super) at: usize,
-    /// The bytes from here to the end of their part; empty until that part is read.
+    /// The rest of the current chunk; empty until it is loaded.
     window: &'d [u8],
 }
 
@@ -138,7 +140,7 @@ impl<'d> Cursor<'d> {
         self.window = self.window.get(len..).unwrap_or_default();
     }
 
-    /// The next bytes: a copy only if they lie in several parts.
+    /// Reads `len` bytes, copying them only if they span chunks.
     #[inline]
     pub(super) fn take(&mut self, len: usize) -> Result<Cow<'d, [u8]>> {
         if len > 0 && self.window.is_empty() {
@@ -168,7 +170,7 @@ impl<'d> Cursor<'d> {
         Ok(())
     }
 
-    /// Reads a head, and stands at the body then.
+    /// Reads a value's header, and advances to its body.
     #[inline]
     pub(super) fn head(&mut self) -> Result<Head> {
         let (head, len) = match Head::read(self.window) {

@@ -1,6 +1,7 @@
-//! Changes to the values of a document, as ranges of its bytes that are replaced.
+//! Document edits, as replaced byte ranges.
 //!
-//! All edits name places of the document as it is. An edit within a value that is replaced or removed has no effect.
+//! All offsets refer to the original document. An edit within a replaced or removed value has no
+//! effect.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,25 +16,25 @@ use super::parse::Parsed;
 use super::{BYTES_MAX, DEPTH_MAX, too_deep, too_long};
 use crate::base::failure::Outcome;
 
-/// Bytes in the place of a part of a container's body, or of a string's.
+/// A splice in the body of a container or string.
 struct Edit<'v> {
     splice: Splice<'v>,
-    /// Elements or members that the container has more for it.
+    /// The change in the container's element count.
     more: isize,
 }
 
 /// Edits that are made together.
 #[derive(Default)]
 pub(crate) struct Edits<'v> {
-    /// By the place of the value whose body they change.
+    /// Keyed by the offset of the value whose body they change.
     by_owner: BTreeMap<usize, Vec<Edit<'v>>>,
-    /// A value in the place of the whole document.
+    /// A replacement for the whole document.
     root: Option<Cow<'v, [u8]>>,
     new_bytes: usize,
 }
 
 impl<'v> Edits<'v> {
-    /// Puts a value in the place of a node. Of several for one place the first counts.
+    /// Replaces a node. If it is replaced several times, the first wins.
     pub(crate) fn set(&mut self, node: &Node<'_>, value: &'v Parsed) -> Outcome {
         check_depth(node, value.depth)?;
         self.replace(node, Cow::Borrowed(&value.bytes))
@@ -61,7 +62,7 @@ impl<'v> Edits<'v> {
         self.add(node.parent(), node.range_with_name(), Cow::Borrowed(&[]), -1)
     }
 
-    /// Takes elements out of an array, which has them.
+    /// Removes array elements. `indices` must be in bounds.
     pub(crate) fn remove_elements(&mut self, array: &Node<'_>, indices: Range<usize>) -> Outcome {
         if indices.is_empty() {
             return Ok(());
@@ -70,7 +71,8 @@ impl<'v> Edits<'v> {
         self.add(array.place(), range, Cow::Borrowed(&[]), -(indices.len() as isize))
     }
 
-    /// Puts `count` values that were [joined](Parsed::joined) before an element of an array, or with its length at the end.
+    /// Inserts `count` [joined](Parsed::joined) values at `index`, which may equal the array's
+    /// length.
     pub(crate) fn insert(
         &mut self,
         array: &Node<'_>,
@@ -83,7 +85,7 @@ impl<'v> Edits<'v> {
         self.add(array.place(), at..at, Cow::Borrowed(&values.bytes), count as isize)
     }
 
-    /// Gives an object a last member, with a name that it does not have. The name is as it is printed.
+    /// Appends a member to an object. `name` must be new and already escaped.
     pub(crate) fn add_member(&mut self, object: &Node<'_>, name: &[u8], value: &Parsed) -> Outcome {
         check_depth(object, 1 + value.depth)?;
         let mut member = Vec::new();
@@ -92,7 +94,7 @@ impl<'v> Edits<'v> {
         self.push_member(object, member)
     }
 
-    /// Gives an object a member of another document, in the place of its `own` of that name. Both lie equally deep.
+    /// Copies a member from the same depth of another document, replacing `own` if there is one.
     pub(crate) fn copy(
         &mut self,
         object: &Node<'_>,
@@ -166,8 +168,8 @@ impl<'v> Edits<'v> {
         Ok(Some(Change::of(document, &splices, len)?))
     }
 
-    /// Appends the splices for all edits within a node, in the order of their places, with the new heads of the
-    /// containers on the way. Returns the bytes that the node grows by.
+    /// Appends the splices for all edits within a node in offset order, including new headers for
+    /// the enclosing containers. Returns the node's growth in bytes.
     fn rewrite(&mut self, node: &Node<'_>, splices: &mut Vec<Splice<'v>>) -> Outcome<isize> {
         let mut own = self.by_owner.remove(&node.place()).unwrap_or_default();
         own.sort_by_key(|edit| (edit.splice.range.start, !edit.splice.range.is_empty()));
@@ -204,7 +206,7 @@ impl<'v> Edits<'v> {
             Head::Array { .. } => Head::Array { bytes, count },
             _ => Head::String { bytes },
         };
-        // A head that stays leaves its part alone.
+        // An unchanged header must not dirty its chunk.
         splices[head_at] = match head == node.head {
             true => Splice::nothing(node.place()),
             false => Splice { range: node.place()..node.body.at, bytes: written(head) },
@@ -213,7 +215,7 @@ impl<'v> Edits<'v> {
     }
 }
 
-/// Refuses so many levels of containers in the place of a node.
+/// Fails if replacing `node` with a value nested `levels` deep would exceed the depth limit.
 pub(super) fn check_depth(node: &Node<'_>, levels: usize) -> Outcome {
     if node.depth() + levels > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
 }
@@ -224,7 +226,7 @@ fn written(head: Head) -> Cow<'static, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// Where an element of an array begins, or the array ends.
+/// Returns the offset of an array element, or the array's end offset.
 fn offset_of(array: &Node<'_>, index: usize) -> Outcome<usize> {
     if index >= array.len() {
         return Ok(array.range().end);
@@ -232,7 +234,7 @@ fn offset_of(array: &Node<'_>, index: usize) -> Outcome<usize> {
     Ok(array.children().nth(index).ok_or_else(damaged)??.place())
 }
 
-/// A packed array with its edits made. It stays packed if its new elements allow that.
+/// Re-encodes a packed array with its edits applied. It stays packed if the new elements allow it.
 fn repacked(array: &Node<'_>, pack: Pack, edits: &[Edit<'_>]) -> Outcome<Vec<u8>> {
     let (mut body, mut done) = (Vec::new(), 0);
     let mut pending = edits.iter().map(|edit| &edit.splice).peekable();

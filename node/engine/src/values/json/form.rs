@@ -1,12 +1,12 @@
-//! The bytes of values. Each begins with a tag; numbers are little-endian.
+//! The binary encoding of JSON values. Each starts with a tag; numbers are little-endian.
 //!
 //! ```text
 //! 0 null   1 false   2 true
 //! 3 i8   4 i16   5 i32   6 i64   7 u64   8 f64     the number
-//! 9, 10    string: bytes u8 or u32                  its text as it is printed, without the quotes
-//! 11, 12   array: bytes, count, both u8 or u32      its elements
+//! 9, 10    string: bytes u8 or u32                  the escaped text, without quotes
+//! 11, 12   array: bytes, count, both u8 or u32      the elements
 //! 13, 14   object: bytes, count, both u8 or u32     a string and a value for each member
-//! 16..     packed array: count u16                  numbers without tags; the tag says their type
+//! 16..     packed array: count u16                  untagged numbers; the tag gives their type
 //! ```
 
 use std::cmp::Ordering;
@@ -32,7 +32,7 @@ const OBJECT: u8 = 13;
 const LONG_OBJECT: u8 = 14;
 const PACKED: u8 = 16;
 
-/// Bytes of the longest head.
+/// Maximum size of a header.
 pub(super) const HEAD_BYTES_MAX: usize = 9;
 
 /// The type of a value.
@@ -51,7 +51,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Number {
     Signed(i64),
-    /// Above all signed ones.
+    /// Greater than `i64::MAX`.
     Unsigned(u64),
     /// Finite.
     Float(f64),
@@ -80,7 +80,7 @@ impl Number {
     }
 }
 
-/// The meaning of a value's first bytes. A value without a body is all head.
+/// A value's decoded header. Null, booleans and numbers have no body.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Head {
     Null,
@@ -98,7 +98,8 @@ pub(super) fn damaged() -> StoreError {
 }
 
 impl Head {
-    /// The head that `bytes` begin with, and its length; None where they end before it does.
+    /// Decodes a header, and returns it with its length. Returns `None` if it is truncated or
+    /// invalid.
     #[inline(always)]
     pub(super) fn read(bytes: &[u8]) -> Option<(Head, usize)> {
         let (&tag, rest) = bytes.split_first()?;
@@ -127,7 +128,7 @@ impl Head {
         })
     }
 
-    /// The head and the body of the value that `bytes` begin with; they then begin behind it.
+    /// Splits the first value off `bytes`, and returns its header and body.
     #[inline(always)]
     pub(super) fn split<'b>(bytes: &mut &'b [u8]) -> Result<(Head, &'b [u8])> {
         let (head, len) = Head::read(bytes).ok_or_else(damaged)?;
@@ -136,7 +137,7 @@ impl Head {
         Ok((head, body))
     }
 
-    /// Bytes of the value behind its head.
+    /// Returns the size of the body.
     #[inline(always)]
     pub(super) fn body_bytes(self) -> usize {
         match self {
@@ -185,7 +186,7 @@ fn write_signed(value: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// Each element has a byte at least, so the count fits where the length does.
+/// Each element takes at least one byte, so the count fits the same width as the length.
 #[inline]
 fn write_container(short_tag: u8, bytes: u32, count: u32, out: &mut Vec<u8>) {
     if bytes <= 255 {
@@ -195,21 +196,22 @@ fn write_container(short_tag: u8, bytes: u32, count: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&count.to_le_bytes());
 }
 
-/// Appends a string whose text is already as it is printed.
+/// Appends a string that is already escaped.
 #[inline]
 pub(super) fn write_string(printed: &[u8], out: &mut Vec<u8>) {
     Head::String { bytes: printed.len() as u32 }.write(out);
     out.extend_from_slice(printed);
 }
 
-/// Begins a value whose head is not known yet, with room for a head of `room` bytes; returns where.
+/// Starts a value by reserving `room` bytes for its header. Returns its offset.
 #[inline]
 pub(super) fn begin(room: usize, out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(&[0; HEAD_BYTES_MAX][..room]);
     out.len() - room
 }
 
-/// Ends a value that was [begun](begin). Its body moves if the head does not fill the room.
+/// Writes the header of a value started with [`begin`], moving the body if the reserved size
+/// differs.
 #[inline]
 pub(super) fn end(start: usize, room: usize, head: Head, out: &mut Vec<u8>) {
     let end = out.len();

@@ -12,7 +12,8 @@ use super::parse::Parsed;
 use super::{BYTES_MAX, too_long};
 use crate::base::failure::Outcome;
 
-/// Adds the edits that merge a patch into each of these nodes. Where one lies within another, the outer one's patch wins.
+/// Adds the edits that merge `patch` into each target. If targets are nested, the outer one's patch
+/// wins.
 pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Parsed) -> Outcome {
     if targets.len().saturating_mul(patch.bytes.len()) > BYTES_MAX {
         return Err(too_long());
@@ -27,7 +28,8 @@ pub(crate) fn merge(edits: &mut Edits<'_>, targets: &[Node<'_>], patch: &Parsed)
     Ok(())
 }
 
-/// `merged` has the places of the nodes that have their edits. A second patch could add the same member again.
+/// `merged` holds the offsets of nodes already patched. Patching one twice could add a duplicate
+/// member.
 fn merge_node(
     edits: &mut Edits<'_>,
     target: &Node<'_>,
@@ -65,7 +67,7 @@ fn merge_node(
     Ok(())
 }
 
-/// Appends what a patch makes of nothing: a null in an object removes a member that is not there.
+/// Appends the result of applying `patch` to a missing value: the patch without its null members.
 fn write_without_nulls(patch: &Node<'_>, out: &mut Vec<u8>) -> Result<()> {
     if patch.kind() != Kind::Object {
         return patch.write(out);

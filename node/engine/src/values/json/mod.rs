@@ -1,41 +1,43 @@
-//! JSON documents: a binary form that is read in place, and paths into it. No command is known here.
+//! JSON documents: a binary encoding that is read in place, and JSONPath. Independent of commands.
 //!
 //! # Reading
 //!
 //! ```text
-//! let path = Path::parse(b"$.tags[*]")?;         // owned; path.is_single() says whether it names one place at most
-//! let Some(document) = Document::open(&view, &record)? else { .. };      // None: the key has another type
+//! let path = Path::parse(b"$.tags[*]")?;         // owned
+//! let Some(document) = Document::open(&view, &record)? else { .. };      // None: wrong type
 //! for node in path.find(document.root()?)? {     // the matches, in RedisJSON's order
 //!     match node.kind() {
-//!         Kind::String => node.string()?,        // Option<Cow<[u8]>>, without escapes
+//!         Kind::String => node.string()?,        // Option<Cow<[u8]>>, unescaped
 //!         Kind::Integer | Kind::Float => node.as_f64(),
 //!         Kind::Boolean => node.as_bool(),
-//!         Kind::Array => node.children(),        // an iterator of Result<Node>; of an object, its values
+//!         Kind::Array => node.children(),        // yields Result<Node>; for an object, its values
 //!         ..
 //!     }
-//!     node.floats(&mut numbers)?;                // a whole array of numbers at once; false if it is none
+//!     node.floats(&mut numbers)?;                // reads a numeric array; false for anything else
 //!     node.print(&mut text)?;                    // appends compact JSON
 //! }
 //! ```
 //!
-//! [`Path::find`] ends with a reply when a path needs too much work. All else fails only on damage.
+//! [`Path::find`] returns an error reply if a path exceeds its work budget. Everything else fails
+//! only on corruption.
 //!
-//! # Changing
+//! # Writing
 //!
-//! [`parse`] turns text into the binary form. [`Edits`] collects changes to nodes, and makes one [`Change`] of them,
-//! which `keyspace` stores. Nothing changes before that, so a command that fails leaves the document as it was.
+//! [`parse`] converts text to the binary encoding. [`Edits`] collects edits to nodes into one
+//! [`Change`], which `keyspace` stores. Nothing is modified before that, so a failed command leaves
+//! the document unchanged.
 //!
-//! | file | has |
+//! | file | contents |
 //! |---|---|
-//! | `form` | the bytes of each kind of value |
-//! | `packed` | arrays of numbers of one type |
-//! | `text` | the escapes of strings |
-//! | `parse`, `print` | from text, and to text |
-//! | `document` | where the bytes lie: in the key's blob, or in parts |
+//! | `form` | the binary encoding of each JSON type |
+//! | `packed` | homogeneous numeric arrays |
+//! | `text` | string escaping |
+//! | `parse`, `print` | conversion from and to text |
+//! | `document` | storage: inline in the key's blob, or in chunks |
 //! | `node` | a value within a document |
 //! | `path` | the path language |
-//! | `edit`, `merge`, `sets` | changes, as ranges of bytes that are replaced |
-//! | `change` | the parts that are written for them |
+//! | `edit`, `merge`, `sets` | edits, as replaced byte ranges |
+//! | `change` | the chunks to write for those edits |
 
 mod change;
 mod document;
@@ -67,13 +69,15 @@ pub(crate) use text::{escape, push_step};
 
 use crate::base::failure::Failure;
 
-/// Arrays and objects within each other, as in RedisJSON's parser. All recursion here ends at this depth.
+/// Maximum nesting depth, as in RedisJSON's parser. It bounds all recursion in this module.
 pub(crate) const DEPTH_MAX: usize = 127;
 
-/// Bytes of a document in its binary form. Its text may be several times as long, and must fit into a payload.
+/// Maximum encoded size of a document. Its text may be several times larger, and must fit in a
+/// payload.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
-/// Text does not say that numbers had 16 bits. So a restored document may be four times as long as its original.
+/// JSON text does not record 16-bit precision, so a restored document can be four times its
+/// original size.
 const RESTORED_BYTES_MAX: usize = 4 * BYTES_MAX;
 
 fn too_long() -> Failure {

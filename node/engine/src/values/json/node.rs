@@ -10,26 +10,26 @@ use super::document::Cursor;
 use super::form::{Head, Kind, Number, damaged};
 use super::{DEPTH_MAX, print, text};
 
-/// A value, and where it stands.
+/// A value and its position in the document.
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'d> {
     pub(super) head: Head,
-    /// Behind the head.
+    /// A cursor at the start of the body.
     pub(super) body: Cursor<'d>,
-    /// Where the head begins.
+    /// Offset of the header.
     at: u32,
-    /// Where its name begins, if it is a member; else the same.
+    /// Offset of the name for an object member; otherwise equal to `at`.
     from: u32,
-    /// Where the head of its container begins.
+    /// Offset of the parent's header.
     parent: u32,
-    /// Containers around it.
+    /// Number of enclosing containers.
     depth: u8,
 }
 
-/// The name of a member as it is printed, and its value.
+/// A member's escaped name and its value.
 pub(crate) type Member<'d> = (Cow<'d, [u8]>, Node<'d>);
 
-/// Such a name, and the values that several objects have under it.
+/// An escaped name, and its value in each of several objects.
 type Matched<'d, const N: usize> = (Cow<'d, [u8]>, [Option<Node<'d>>; N]);
 
 impl<'d> Node<'d> {
@@ -70,7 +70,7 @@ impl<'d> Node<'d> {
         }
     }
 
-    /// Elements or members; 0 of any other value.
+    /// Returns the number of elements or members, or 0 for a scalar.
     pub(crate) fn len(&self) -> usize {
         match self.head {
             Head::Array { count, .. } | Head::Object { count, .. } => count as usize,
@@ -112,7 +112,8 @@ impl<'d> Node<'d> {
         Ok(all)
     }
 
-    /// Appends the elements of an array of numbers. For any other value it says false, and appends nothing.
+    /// Appends the elements of a numeric array. For any other value, returns `false` and appends
+    /// nothing.
     pub(crate) fn floats(&self, out: &mut Vec<f64>) -> Result<bool> {
         if let Head::Packed { pack, .. } = self.head {
             out.extend(self.body_bytes()?.chunks_exact(pack.width()).map(|bits| pack.exact(bits)));
@@ -132,7 +133,7 @@ impl<'d> Node<'d> {
         Ok(true)
     }
 
-    /// Appends it as JSON text without blanks.
+    /// Appends the value as compact JSON.
     pub(crate) fn print(&self, out: &mut Vec<u8>) -> Result<()> {
         let body = self.body_bytes()?;
         out.reserve(body.len() + body.len() / 4 + 8);
@@ -173,12 +174,12 @@ impl<'d> Node<'d> {
         Ok(true)
     }
 
-    /// Where it begins in its document. No two values have the same place.
+    /// Returns the node's byte offset, which is unique in its document.
     pub(crate) fn place(&self) -> usize {
         self.at as usize
     }
 
-    /// Its bytes in the document.
+    /// Returns the node's byte range.
     pub(crate) fn range(&self) -> Range<usize> {
         self.place()..self.body.at + self.head.body_bytes()
     }
@@ -187,7 +188,7 @@ impl<'d> Node<'d> {
         self.depth == 0
     }
 
-    /// Its bytes with its name, if it is a member.
+    /// Returns the node's byte range, including a member's name.
     pub(super) fn range_with_name(&self) -> Range<usize> {
         self.from as usize..self.range().end
     }
@@ -212,7 +213,7 @@ impl<'d> Node<'d> {
     }
 }
 
-/// Bytes of these values together. A value that is named twice counts twice.
+/// Returns the total encoded size of `nodes`, counting duplicates.
 pub(crate) fn bytes_of<'n>(nodes: impl IntoIterator<Item = &'n Node<'n>>) -> u64 {
     nodes.into_iter().map(|node| node.range().len() as u64).sum()
 }
@@ -270,7 +271,7 @@ impl<'d> Iterator for Children<'d> {
         Some(self.next_member()?.map(|(_, value)| value))
     }
 
-    /// Packed numbers are skipped without a look.
+    /// Skips packed numbers without decoding them.
     fn nth(&mut self, skipped: usize) -> Option<Self::Item> {
         let skipped = skipped.min(self.left);
         if let Head::Packed { pack, .. } = self.of.head {

@@ -1,13 +1,13 @@
-//! Arrays of numbers of one type, without a tag for each.
+//! Homogeneous numeric arrays, without a tag per element.
 //!
-//! Packing changes no number unless a client asks for a [`Precision`]. An array of integers and floats is not packed,
-//! for they are printed differently.
+//! Packing is lossless unless a client requests a [`Precision`]. Arrays that mix integers and
+//! floats are not packed, because the two print differently.
 
 use half::{bf16, f16};
 
 use super::form::{Head, Number};
 
-/// Numbers in a packed array at most. A change writes all of them again, and this bounds it.
+/// Maximum length of a packed array. It bounds the cost of an edit, which rewrites the whole array.
 pub(super) const COUNT_MAX: usize = 4096;
 
 /// The type of the numbers in a packed array. The order is part of the format.
@@ -20,13 +20,14 @@ pub(super) enum Pack {
     F64,
     /// Doubles that lose nothing in 32 bits, as those of most embeddings do.
     Narrowed,
-    /// These three were rounded, and stand for the shortest decimal that is rounded to them.
+    /// This and the next two types are lossy. A value represents the shortest decimal that rounds
+    /// to it.
     F32,
     F16,
     Bf16,
 }
 
-/// The type to which a client has its arrays of numbers rounded.
+/// The float type that FPHA rounds numeric arrays to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Precision(pub(super) Pack);
 
@@ -55,7 +56,7 @@ impl Pack {
         }
     }
 
-    /// The number in `bytes`, which are [`width`](Self::width) many.
+    /// Decodes a number from [`width`](Self::width) bytes.
     #[inline]
     pub(super) fn number(self, bytes: &[u8]) -> Number {
         match self {
@@ -78,7 +79,8 @@ impl Pack {
         }
     }
 
-    /// The bits of the nearest value. The way leads through 32 bits on every processor, so that replicas agree.
+    /// Encodes the nearest value. 16-bit floats are always rounded via `f32`, so that replicas
+    /// agree across processors.
     #[inline]
     fn bits(self, number: Number) -> [u8; 8] {
         let value = number.as_f64();
@@ -137,11 +139,11 @@ impl Pack {
                 widest = pack;
             }
         }
-        // One wide number must not make many narrow ones longer.
+        // Do not pack if one wide number would make the array larger than with tags.
         (widest.width() * numbers.len() <= tagged_bytes).then_some(widest)
     }
 
-    /// Whether this is a rounded type that shows all these numbers as they are.
+    /// Returns whether this is a lossy type that still represents all `numbers` unchanged.
     pub(super) fn keeps(self, numbers: &[Number]) -> bool {
         matches!(self, Pack::F32 | Pack::F16 | Pack::Bf16)
             && (1..=COUNT_MAX).contains(&numbers.len())
@@ -167,7 +169,7 @@ fn signed(bytes: &[u8]) -> i64 {
     }
 }
 
-/// Reads the elements of an array's body into `numbers`; false if one of them is no number.
+/// Reads an array's body into `numbers`. Returns `false` if an element is not a number.
 pub(super) fn read_numbers(mut body: &[u8], numbers: &mut Vec<Number>) -> bool {
     numbers.clear();
     while let Some((Head::Number(number), len)) = Head::read(body) {

@@ -1,4 +1,4 @@
-//! From text (RFC 8259) to the binary form, in one pass.
+//! Single-pass parser from JSON text (RFC 8259) to the binary encoding.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,19 +10,19 @@ use super::packed::{self, COUNT_MAX, Pack, Precision};
 use super::{BYTES_MAX, DEPTH_MAX, RESTORED_BYTES_MAX, text, too_deep, too_long};
 use crate::base::failure::{Failure, Outcome};
 
-/// Members up to which each name is compared with each other. More are sorted.
+/// Up to this many members, duplicate names are found by pairwise comparison instead of sorting.
 const FEW_MEMBERS: usize = 16;
 
 /// A value in its binary form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Parsed {
     pub(crate) bytes: Vec<u8>,
-    /// Arrays and objects within each other.
+    /// Nesting depth.
     pub(super) depth: usize,
 }
 
 impl Parsed {
-    /// Values one behind the other, as an array has them.
+    /// Concatenates values, as in an array's body.
     pub(crate) fn joined(values: impl Iterator<Item = Outcome<Parsed>>) -> Outcome<Parsed> {
         let mut all = Parsed { bytes: Vec::new(), depth: 0 };
         for value in values {
@@ -37,12 +37,12 @@ impl Parsed {
     }
 }
 
-/// The value that a text spells. With a precision its arrays of numbers are rounded.
+/// Parses JSON text. With a `precision`, numeric arrays are rounded to it.
 pub(crate) fn parse(text: &[u8], precision: Option<Precision>) -> Outcome<Parsed> {
     parse_up_to(text, precision, BYTES_MAX)
 }
 
-/// The same of a text that a document was printed as.
+/// Parses the text of a dumped document, with a higher size limit.
 pub(crate) fn parse_restored(text: &[u8]) -> Outcome<Parsed> {
     parse_up_to(text, None, RESTORED_BYTES_MAX)
 }
@@ -75,7 +75,7 @@ struct Parser<'t> {
     bytes_max: usize,
     deepest: usize,
     precision: Option<Precision>,
-    /// Where in `out` the names of the open objects lie, with their heads.
+    /// Ranges in `out` of the open objects' member names, including their headers.
     names: Vec<Range<u32>>,
     numbers: Vec<Number>,
 }
@@ -91,7 +91,7 @@ impl<'t> Parser<'t> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// The next byte that is no blank.
+    /// Skips whitespace and peeks at the next byte.
     #[inline]
     fn next(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\n' | b'\r' | b'\t') = self.peek() {
@@ -178,7 +178,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// Goes past one digit or more.
+    /// Consumes one or more digits.
     #[inline]
     fn digits(&mut self) -> Outcome<&'t [u8]> {
         let rest = self.rest();
@@ -219,7 +219,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// Whether a comma stands behind an element. Else the container must end there.
+    /// Consumes a comma and returns `true`, or the closing bracket and returns `false`.
     #[inline]
     fn goes_on(&mut self, closing: u8, expected: &str) -> Outcome<bool> {
         if self.takes(b',') {
@@ -228,7 +228,7 @@ impl<'t> Parser<'t> {
         if self.takes(closing) { Ok(false) } else { Err(self.wrong(expected)) }
     }
 
-    /// Goes past an opening bracket; returns where the container begins in `out`.
+    /// Consumes an opening bracket, and returns the container's offset in `out`.
     fn open(&mut self, depth: usize) -> usize {
         self.at += 1;
         self.deepest = self.deepest.max(depth);
@@ -261,7 +261,8 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// The type in which the numbers are packed. If they are too many for that, they are rounded where they stand.
+    /// Returns the type to pack the numbers in. If there are too many to pack, rounds them in place
+    /// and returns `None`.
     fn round(&mut self, pack: Pack, body: usize) -> Outcome<Option<Pack>> {
         if self.numbers.iter().any(|number| pack.round(number.as_f64()).is_infinite()) {
             return Err(Failure::reply("ERR value out of range for the FPHA type"));
@@ -320,7 +321,8 @@ impl<'t> Parser<'t> {
         names.windows(2).any(|pair| of(&pair[0]) == of(&pair[1]))
     }
 
-    /// Leaves each name in its first place, with its last value; returns how many members remain.
+    /// Deduplicates members, keeping each name's first position and last value. Returns the new
+    /// count.
     #[cold]
     fn keep_last_values(&mut self, first: usize) -> usize {
         let names = &mut self.names[first..];
@@ -343,7 +345,7 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// None for what only a float can hold, `-0` included.
+/// Returns `None` for values that need a float, including `-0`.
 #[inline]
 fn integer(digits: &[u8], is_negative: bool) -> Option<Number> {
     let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add((digit - b'0').into());

@@ -1,4 +1,4 @@
-//! From the binary form to text.
+//! Prints the binary encoding as JSON text.
 
 use cairn_protocol::number::IntText;
 use cairn_store::Result;
@@ -9,7 +9,7 @@ use super::node::Node;
 use crate::base::failure::{Failure, Outcome};
 use crate::values::string::LEN_BYTES_MAX;
 
-/// Appends a number. A float has the fewest digits that identify it, and a point or an exponent.
+/// Appends a number. A float gets its shortest round-trip form, always with a point or exponent.
 #[inline]
 pub(crate) fn print_number(number: Number, out: &mut Vec<u8>) {
     match number {
@@ -19,7 +19,7 @@ pub(crate) fn print_number(number: Number, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a value without blanks. It has `depth` containers around it.
+/// Appends a value at nesting level `depth` as compact JSON.
 #[inline]
 pub(super) fn compact(head: Head, body: &[u8], depth: usize, out: &mut Vec<u8>) -> Result<()> {
     match head {
@@ -67,19 +67,19 @@ fn quoted(printed: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// The separators between the parts of a text.
+/// The INDENT, NEWLINE and SPACE options of JSON.GET.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Layout<'l> {
     /// Before an element, once for each container around it.
     pub(crate) indent: &'l [u8],
     /// At the end of each line.
     pub(crate) newline: &'l [u8],
-    /// Behind a colon.
+    /// After a colon.
     pub(crate) space: &'l [u8],
 }
 
 impl Layout<'_> {
-    /// Bytes of its three texts together.
+    /// Returns the total length of the three separators.
     pub(crate) fn bytes(&self) -> usize {
         self.indent.len() + self.newline.len() + self.space.len()
     }
@@ -100,7 +100,7 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends what stands before the value of a member.
+    /// Appends a member's name and colon.
     pub(crate) fn name(&self, printed: &[u8], out: &mut Vec<u8>) {
         quoted(printed, out);
         out.push(b':');
@@ -132,7 +132,7 @@ impl Layout<'_> {
         Ok(())
     }
 
-    /// A long indent makes much of a short document, so the length is checked for each line.
+    /// A long indent can blow up a small document, so the length is checked on every line.
     fn new_line(&self, level: usize, out: &mut Vec<u8>) -> Outcome {
         const SHORT_BYTES: u64 = 1 << 20;
         let len_bytes = out.len() as u64 + self.indent.len() as u64 * level as u64;

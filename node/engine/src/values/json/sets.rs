@@ -1,6 +1,7 @@
-//! Many values that are set one after the other, each at a path that names one place.
+//! Applies a sequence of sets at static paths in one pass.
 //!
-//! The document is read once. The sets are sorted by their next step, and each container hands them on to its children.
+//! The sets are grouped by their next path step, and each container passes them down to its
+//! children.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +20,12 @@ use crate::base::failure::Outcome;
 struct Set<'s> {
     path: &'s Path,
     value: &'s Parsed,
-    /// Its place among all sets. New members stand in this order.
+    /// Index in the sequence. New members are added in this order.
     number: usize,
 }
 
-/// The change by these sets, whose paths [are single](Path::is_single); None if none of them has a place. Each finds
-/// what the earlier ones have left, and adds a member that its object lacks.
+/// Plans `sets`, whose paths must be [static](Path::is_single). Each sees the effects of earlier
+/// ones, and adds its member if it is missing. Returns `None` if none applies.
 pub(crate) fn set_all(document: &Document<'_>, sets: &[(Path, Parsed)]) -> Outcome<Option<Change>> {
     let sets = sets.iter().enumerate().map(|(number, (path, value))| Set { path, value, number });
     let mut edits = Edits::default();
@@ -32,7 +33,7 @@ pub(crate) fn set_all(document: &Document<'_>, sets: &[(Path, Parsed)]) -> Outco
     edits.finish(document)
 }
 
-/// Makes the sets whose first `depth` steps lead to this node.
+/// Applies the sets whose first `depth` steps lead to `node`.
 fn set_at(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
     let (within, replacing) = split_at_first_value(sets, depth);
     if replacing.is_empty() {
@@ -43,7 +44,7 @@ fn set_at(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize
     edits.replace(node, last_value(replacing, depth)?.into())
 }
 
-/// The sets before the first that ends at this depth, and the others.
+/// Splits `sets` at the first one whose path ends at `depth`.
 fn split_at_first_value<'a, 's>(
     sets: &'a [Set<'s>],
     depth: usize,
@@ -51,7 +52,7 @@ fn split_at_first_value<'a, 's>(
     sets.split_at(sets.iter().position(|set| set.path.len() == depth).unwrap_or(sets.len()))
 }
 
-/// The value that a place has after sets of which the first ends there.
+/// Returns a node's final value after `sets`, the first of which replaces it.
 fn last_value(sets: &[Set<'_>], depth: usize) -> Outcome<Vec<u8>> {
     let mut bytes = Vec::new();
     for run in sets.chunk_by(|_, next| next.path.len() > depth) {
@@ -69,7 +70,7 @@ fn last_value(sets: &[Set<'_>], depth: usize) -> Outcome<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes sets whose paths go on within this node.
+/// Applies sets whose paths continue below `node`.
 fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: usize) -> Outcome {
     let mut by_name: BTreeMap<&[u8], Vec<Set<'_>>> = BTreeMap::new();
     let mut by_index: BTreeMap<usize, Vec<Set<'_>>> = BTreeMap::new();
@@ -111,7 +112,7 @@ fn set_within(edits: &mut Edits<'_>, node: &Node<'_>, sets: &[Set<'_>], depth: u
     added.into_values().try_for_each(|member| edits.push_member(node, member))
 }
 
-/// A set whose path leads nowhere does nothing. It is an error if it names an element.
+/// Handles a set whose target is missing: an error for an array index, otherwise a no-op.
 fn without_place(set: &Set<'_>) -> Outcome {
     match set.path.turn(set.path.len() - 1) {
         Some(Turn::Index(_)) => Err(out_of_range()),

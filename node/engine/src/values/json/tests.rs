@@ -1,4 +1,4 @@
-//! The parsers on damaged input, and the face that indexes read documents through.
+//! Tests of the parsers on corrupt input, and of the read API that indexes use.
 
 use super::*;
 use crate::base::seed::Draws;
@@ -37,7 +37,7 @@ fn damaged(draws: &mut Draws, texts: &[&str]) -> Vec<u8> {
     text
 }
 
-/// The library reads some floats one bit off, so they count to ten digits.
+/// serde_json parses some floats one bit off, so compare only ten digits.
 fn coarse(value: &serde_json::Value) -> String {
     use serde_json::Value::{Array, Number, Object};
     match value {

@@ -1,4 +1,5 @@
-//! The escapes of strings. Each string is kept in one spelling, so equal strings have equal bytes.
+//! String escaping. Strings are stored in one canonical escaped form, so equal strings have equal
+//! bytes.
 
 use std::borrow::Cow;
 
@@ -8,7 +9,7 @@ pub(super) fn plain_len(text: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word;
     let mut at = 0;
-    // Eight bytes at a time. A borrow may mark bytes behind the first one found, never before it.
+    // SWAR, eight bytes at a time. A borrow can cause false positives only after the first match.
     while let Some(bytes) = text[at..].first_chunk() {
         let word = u64::from_le_bytes(*bytes);
         let equal = |byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
@@ -22,7 +23,7 @@ pub(super) fn plain_len(text: &[u8]) -> usize {
     at + text[at..].iter().take_while(is_plain).count()
 }
 
-/// Appends a character as it is printed.
+/// Appends a character, escaped if necessary.
 pub(super) fn push_char(character: char, out: &mut Vec<u8>) {
     let digit = |value: u32| b"0123456789abcdef"[value as usize & 15];
     let letter = match character {
@@ -49,7 +50,7 @@ pub(super) fn push_char(character: char, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'\\', letter]);
 }
 
-/// Appends a text as it is printed, without the quotes.
+/// Appends escaped text, without quotes.
 pub(crate) fn escape(mut text: &[u8], out: &mut Vec<u8>) {
     loop {
         let (plain, rest) = text.split_at(plain_len(text));
@@ -60,14 +61,14 @@ pub(crate) fn escape(mut text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends to a path the step to a member, whose name is as it is printed. Returns the path's length before.
+/// Appends a step for the escaped member `name` to `path`. Returns the previous length.
 pub(crate) fn push_step(path: &mut Vec<u8>, name: &[u8]) -> usize {
     let len = path.len();
     path.extend([&b"[\""[..], name, b"\"]"].into_iter().flatten());
     len
 }
 
-/// The character of the escape whose backslash stood before `text`, and the bytes of it in `text`.
+/// Decodes the escape sequence after a backslash. Returns the character and the bytes consumed.
 pub(super) fn read_escape(text: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let mut digits = text.get(at..at + 4)?.iter();
@@ -94,7 +95,6 @@ pub(super) fn read_escape(text: &[u8]) -> Option<(char, usize)> {
     Some((character, 1))
 }
 
-/// The text that was printed like this.
 pub(super) fn unescape(printed: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     if memchr::memchr(b'\\', &printed).is_none() {
         return printed;

@@ -1,6 +1,6 @@
 //! The conflicts of a merge, and the side that wins them.
 
-/// Conflicts that a reply names, and the bytes of their names after which it names no more.
+/// Limits on the conflicts listed in a reply: their number, and the total size of their names.
 const LISTED_MAX: usize = 1000;
 const LISTED_BYTES_MAX: usize = 1 << 20;
 
@@ -12,7 +12,7 @@ pub(crate) enum Side {
     Theirs,
 }
 
-/// The thing that both sides have changed.
+/// The location of a conflict.
 #[derive(Clone, Copy)]
 pub(crate) enum Place<'p> {
     Key,
@@ -22,7 +22,7 @@ pub(crate) enum Place<'p> {
     Index,
 }
 
-/// A conflict in the words of a reply.
+/// A conflict, as reported in the reply.
 pub(crate) struct Conflict {
     /// The name of a key or an index.
     pub(crate) name: Vec<u8>,
@@ -32,9 +32,9 @@ pub(crate) struct Conflict {
 
 #[derive(Default)]
 pub(crate) struct Conflicts {
-    /// The side that wins; None if a conflict refuses the merge.
+    /// The side that wins, or `None` if a conflict aborts the merge.
     pub(crate) preferred: Option<Side>,
-    /// Two changes with the same result are no conflict.
+    /// ALLOWEQUAL: changes with the same result do not conflict.
     pub(crate) allows_equal: bool,
     pub(crate) count: u64,
     /// The first ones.
@@ -43,7 +43,8 @@ pub(crate) struct Conflicts {
 }
 
 impl Conflicts {
-    /// Takes note that both sides have changed a place. `is_equal` says whether the results are the same.
+    /// Records a conflict, and returns the winning side. `is_equal` means that both results are the
+    /// same.
     pub(crate) fn winner(&mut self, name: &[u8], place: Place<'_>, is_equal: bool) -> Side {
         if is_equal && self.allows_equal {
             return Side::Ours;

@@ -1,6 +1,8 @@
-//! Three-way merges of one key. The sides are the base, ours (the origin) and theirs (the branch), in that order.
+//! Three-way merges of one key. The sides are the base, ours (the origin) and theirs (the branch),
+//! in that order.
 //!
-//! Nothing is changed here. Only values decide, since replicas differ in the blocks that their databases share.
+//! This module only plans. Results depend only on logical values, since block sharing differs
+//! between replicas.
 
 mod conflicts;
 mod documents;
@@ -24,13 +26,13 @@ pub(crate) type Sides<'r, 'a> = [Option<&'r Record<'a>>; 3];
 pub(crate) enum Edit {
     Keep,
     Remove,
-    /// Their value takes its place.
+    /// Replace our value with theirs.
     Take,
-    /// Named parts come, change or go.
+    /// Add, change or remove fields or members.
     Parts(Type, Vec<(Vec<u8>, Option<Part>)>),
-    /// A list gets more elements.
+    /// Append to a list.
     Append(Vec<Vec<u8>>),
-    /// A stream has these entries from a place on.
+    /// Replace a stream's entries from index `from` on.
     Entries {
         from: u64,
         entries: Vec<Vec<u8>>,
@@ -43,11 +45,12 @@ pub(crate) enum Edit {
 pub(crate) struct Merged {
     pub(crate) edit: Edit,
     pub(crate) deadline_ms: Option<u64>,
-    /// The content that the key grows by, roughly.
+    /// Approximate change in the key's accounted size.
     pub(crate) growth_bytes: i64,
 }
 
-/// Merges a key, by its parts unless it `is_whole`; None if ours stays as it is.
+/// Merges a key element by element, or as a single value if `is_whole`. Returns `None` if ours is
+/// unchanged.
 pub(crate) fn merge<'a>(
     view: &View<'a>,
     key: &[u8],
@@ -98,7 +101,7 @@ fn same<'a>(view: &View<'a>, a: Option<&Record<'a>>, b: Option<&Record<'a>>) -> 
     a.zip(b).map_or(Ok(a.or(b).is_none()), |(a, b)| same_value(view, a, b))
 }
 
-/// Deadlines never conflict, since many programs push one on whenever they read.
+/// TTLs never conflict, since many applications extend them on every read.
 fn merge_deadlines(sides: Sides<'_, '_>) -> Option<u64> {
     match sides.map(|record| record.map(Record::deadline_ms)) {
         [_, None, only] | [_, only, None] => only.flatten(),
@@ -108,7 +111,7 @@ fn merge_deadlines(sides: Sides<'_, '_>) -> Option<u64> {
     }
 }
 
-/// Merges the parts of a value; None if it can only be taken whole.
+/// Merges element by element. Returns `None` if the value must be treated as a whole.
 fn by_parts<'a>(
     view: &View<'a>,
     key: &[u8],
@@ -146,7 +149,7 @@ fn by_name(
     let (mut parts, mut len) = (Vec::new(), ours.len());
     theirs.changes_since(&base, &mut |name, old, new| {
         let own = ours.get(name)?;
-        // These changes come to the same whether they are made once or twice.
+        // These changes are idempotent.
         let is_idempotent =
             matches!((&old, &new), (_, None | Some(Part::Member)) | (None, Some(Part::Score(0.0))));
         let is_idempotent = is_idempotent

@@ -9,7 +9,8 @@ use crate::values::parts::Sequence;
 use crate::values::stream::id::StreamId;
 use crate::values::stream::{Stream, Totals};
 
-/// Gives ours the elements that theirs has appended; None if there are none, or that would lose a change.
+/// Appends their new elements to ours. Returns `None` if there are none, or if that would lose a
+/// change.
 pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option<Edit>> {
     let [base, ours, theirs] = sides.map(|record| Sequence::of(view, record));
     let (base, ours, theirs) = (base?, ours?, theirs?);
@@ -27,7 +28,8 @@ pub(super) fn merge<'a>(view: &View<'a>, sides: Sides<'_, 'a>) -> Outcome<Option
     Ok(Some(Edit::Entries { from, entries, totals }))
 }
 
-/// Whether a list has all elements of the base. After an earlier merge its own stand between them.
+/// Returns whether `base` is a subsequence of `list`. An earlier merge may have interleaved our own
+/// elements.
 fn has_in_order<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
     let mut wanted = base.elements(0);
     let mut next = wanted.next().transpose()?;
@@ -40,7 +42,7 @@ fn has_in_order<'a>(list: &Sequence<'a>, base: &Sequence<'a>) -> Result<bool> {
     Ok(next.is_none())
 }
 
-/// The place of their new entries in our stream, and its totals with them.
+/// Returns the index for their new entries in our stream, and the resulting totals.
 fn place_in_stream(
     base: &Sequence<'_>,
     ours: &Stream<'_>,

@@ -11,9 +11,9 @@ use super::Step;
 use super::find::{Work, matches};
 use crate::base::failure::Outcome;
 
-/// Bytes of a compiled pattern. The time of a match grows with them.
+/// Maximum size of a compiled regex. Matching time grows with it.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
-/// The cost of compiling a pattern, counted in values that are looked at.
+/// Cost of compiling a regex, in visited values.
 const COMPILING_LOOKS: usize = 500;
 
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub(super) enum Filter {
     Not(Box<Filter>),
     Exists(Term),
     Compare(Term, Comparison, Term),
-    /// The pattern stands in the path. None if it is no pattern: it then matches nothing.
+    /// A match against a literal regex. `None` if it is invalid, in which case nothing matches.
     Matches(Term, Option<Pattern>),
 }
 
@@ -47,7 +47,7 @@ pub(super) enum Comparison {
     Matches,
 }
 
-/// A regular expression. Its library has no tables of Unicode, so all builds find the same matches.
+/// A regular expression. `regex_lite` has no Unicode tables, so all builds find the same matches.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     regex: Regex,
@@ -59,7 +59,7 @@ impl Pattern {
     pub(super) fn new(text: &[u8]) -> Option<Pattern> {
         let builder =
             RegexBuilder::new(str::from_utf8(text).ok()?).size_limit(PATTERN_BYTES_MAX).build();
-        // A counted repetition makes many states of a few characters.
+        // A counted repetition expands a few characters into many states.
         let states = if text.contains(&b'{') { text.len().max(256) } else { text.len() };
         Some(Pattern { regex: builder.ok()?, states })
     }
@@ -110,7 +110,8 @@ impl Filter {
 }
 
 impl Term {
-    /// The result of `test` for the value. A path without a match, or with several, has no value and gives false.
+    /// Calls `test` with the term's value. Returns `false` for a path that does not have exactly
+    /// one match.
     fn with(
         &self,
         current: Node<'_>,

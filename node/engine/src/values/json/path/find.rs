@@ -1,24 +1,24 @@
-//! The matches of a path: each step turns a list of values into the next one, so a long path needs no deep stack.
+//! Path evaluation. Each step maps one list of values to the next, so long paths do not recurse.
 
 use super::super::form::Kind;
 use super::super::node::Node;
 use super::Step;
 use crate::base::failure::{Failure, Outcome};
 
-/// Values that a step may lead to.
+/// Maximum number of matches after any step.
 const MATCHES_MAX: usize = 1 << 21;
-/// Values that a path may look at in any document...
+/// Base budget of visited values.
 const LOOKS_MIN: u64 = 1 << 20;
-/// ... and for each byte of it.
+/// Additional budget per byte of the document.
 const LOOKS_A_BYTE: u64 = 16;
-/// Values that a reader may look at while others wait for it.
+/// Budget of a read that holds the shard's lock.
 const LOOKS_AT_ONCE: u64 = 4000;
 
-/// How many more values may be looked at. Paths such as `$..*..*..*` would take longer than anybody waits.
+/// The remaining budget of visited values. It bounds paths such as `$..*..*..*`.
 #[derive(Debug)]
 pub(crate) struct Work {
     left: u64,
-    /// The read is put off at the end, not refused.
+    /// Whether exhausting the budget defers the read instead of failing it.
     defers: bool,
 }
 
@@ -50,7 +50,8 @@ impl Work {
         Ok(())
     }
 
-    /// Counts the reading of a whole value. Bytes of a string cost less than those that may each be a value.
+    /// Charges for reading a whole value. String bytes are cheaper than container bytes, each of
+    /// which may be a value.
     pub(crate) fn spend_on(&mut self, node: &Node<'_>) -> Outcome {
         let bytes_a_look = if node.kind() == Kind::String { 64 } else { 8 };
         self.spend(1 + node.range().len() / bytes_a_look)
@@ -140,7 +141,7 @@ impl<'d> Search<'d, '_> {
 
     fn descendants(&mut self, node: Node<'d>) -> Outcome {
         self.work.spend(1)?;
-        // No step leads on from a value without children, and one always follows.
+        // Another step always follows `..`, and cannot match in a value without children.
         if node.len() > 0 {
             self.keep(node)?;
         }

@@ -21,10 +21,10 @@ pub(crate) struct Path {
     is_legacy: bool,
 }
 
-/// The way from a value to others.
+/// One step of a path.
 #[derive(Clone, Debug)]
 enum Step {
-    /// The members with these names, as they are printed.
+    /// The members with these escaped names.
     Names(Vec<Vec<u8>>),
     /// The elements with these indices; negative ones count from the end.
     Indices(Vec<i64>),
@@ -40,15 +40,15 @@ enum Step {
     Filter(Filter),
 }
 
-/// A step of a path that names one place.
+/// A step of a static path.
 pub(crate) enum Turn<'p> {
-    /// As it is printed.
+    /// An escaped member name.
     Name(&'p [u8]),
     Index(i64),
 }
 
 impl Path {
-    /// The path that a text spells. The error says where the text is wrong.
+    /// Parses a path. A syntax error includes its position.
     #[inline]
     pub(crate) fn parse(text: &[u8]) -> Outcome<Path> {
         let is_legacy = Path::spells_legacy(text);
@@ -75,12 +75,12 @@ impl Path {
         self.steps.is_empty()
     }
 
-    /// Its steps.
+    /// Returns the number of steps.
     pub(crate) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    /// Whether it has one match at most, in any document.
+    /// Returns whether the path is static: it has at most one match in any document.
     pub(crate) fn is_single(&self) -> bool {
         self.steps.iter().all(|step| match step {
             Step::Names(names) => names.len() == 1,
@@ -89,13 +89,14 @@ impl Path {
         })
     }
 
-    /// The path of the container, and the last step. None for the root, and unless the path [is single](Self::is_single).
+    /// Returns the parent's path and the last step, or `None` if the path is the root or not
+    /// [static](Self::is_single).
     pub(crate) fn split_last(&self) -> Option<(Path, Turn<'_>)> {
         let (_, before) = self.steps.split_last().filter(|_| self.is_single())?;
         Some((Path { steps: before.to_vec(), is_legacy: self.is_legacy }, self.turn(before.len())?))
     }
 
-    /// The step behind so many others, in a path that [is single](Self::is_single).
+    /// Returns the step at index `before` of a [static](Self::is_single) path.
     pub(super) fn turn(&self, before: usize) -> Option<Turn<'_>> {
         match self.steps.get(before)? {
             Step::Names(names) => Some(Turn::Name(&names[0])),
@@ -104,12 +105,12 @@ impl Path {
         }
     }
 
-    /// Its matches in the document whose root this is. A value comes as often as the path leads to it.
+    /// Returns the matches under `root`, including duplicates.
     pub(crate) fn find<'d>(&self, root: Node<'d>) -> Outcome<Vec<Node<'d>>> {
         self.find_within(root, &mut Work::for_document(&root))
     }
 
-    /// The same with a bound of the caller's.
+    /// Like `find`, with the caller's work budget.
     pub(crate) fn find_within<'d>(
         &self,
         root: Node<'d>,

@@ -18,9 +18,9 @@ use super::filter::{Comparison, Filter, Pattern, Term};
 use crate::base::failure::{Failure, Outcome};
 
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// Filters and brackets within each other.
+/// Maximum nesting of filters and parentheses.
 const NESTING_MAX: usize = 32;
-/// Regular expressions in a path. They are compiled before any work is counted.
+/// Maximum number of regexes in a path. They are compiled before the work budget applies.
 const PATTERNS_MAX: usize = 32;
 
 pub(super) fn steps(text: &[u8], is_legacy: bool) -> Outcome<Vec<Step>> {
@@ -47,7 +47,7 @@ struct Parser<'t> {
 }
 
 impl<'t> Parser<'t> {
-    /// The next byte that is no blank.
+    /// Skips spaces and peeks at the next byte.
     fn next(&mut self) -> Option<u8> {
         self.take_while(|byte| byte == b' ');
         self.text.get(self.at).copied()
@@ -136,7 +136,7 @@ impl<'t> Parser<'t> {
         Ok(Step::Indices(indices))
     }
 
-    /// An index beyond 64 bits is as far as any.
+    /// Parses an index, saturating on overflow.
     fn index(&mut self) -> Option<i64> {
         let (start, is_negative) = (self.at, self.takes("-"));
         let digits = self.take_while(|byte| byte.is_ascii_digit());
@@ -150,7 +150,7 @@ impl<'t> Parser<'t> {
         Some(if is_negative { -value } else { value })
     }
 
-    /// A text in quotes. A backslash protects a quote or a backslash, and nothing else.
+    /// Parses a quoted string. Only quotes and backslashes can be escaped.
     fn string(&mut self) -> Outcome<Vec<u8>> {
         let Some(quote @ (b'"' | b'\'')) = self.next() else { return Err(self.wrong("a quote")) };
         self.at += 1;
