@@ -63,7 +63,8 @@ fn place_in_stream(
     if first > own.last {
         return Ok(Some((ours.len(), with_new(own))));
     }
-    // Else they stand before all our new entries, if none of those is gone or was delivered.
+    // Otherwise they go before all our new entries, provided that none of those was deleted or
+    // delivered.
     let known = ours.seek(old.last)?;
     let from = known.place + u64::from(known.is_there);
     let fits = ours.id_at(from)?.is_some_and(|next| last < next)

@@ -1,6 +1,8 @@
-//! The types that modules add to Redis. They share one type of the store, and each is a set of named entries.
+//! Types that Redis provides through modules. They share one store type, and each is a set of named
+//! entries.
 //!
-//! The arms here are their table. Dumps, comparisons and merges know an entry only as a name with a body of bytes.
+//! This file dispatches on the type. Dumps, diffs and merges see an entry only as a name and an
+//! opaque body.
 
 pub(crate) mod quantized;
 pub(crate) mod similar;
@@ -18,14 +20,14 @@ use quantized::Format;
 use suggestions::Suggestions;
 use vector_set::VectorSet;
 
-/// The type of a value, with all that its entries must have in common.
+/// A module type, with the parameters that its entries share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Vectors(Format),
     Suggestions,
 }
 
-/// Is shown the name and the body of an entry; `false` ends the walk.
+/// Callback for an entry's name and body. Returns `false` to stop.
 pub(crate) type EachEntry<'e> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'e;
 
 impl Shape {
@@ -36,7 +38,7 @@ impl Shape {
         }
     }
 
-    /// Refuses an entry that [`Shape::put`] cannot take.
+    /// Validates an entry for [`Shape::put`].
     pub(crate) fn check(self, name: &[u8], body: &[u8]) -> Outcome {
         match self {
             Shape::Vectors(format) => vector_set::check(format, name, body),
@@ -44,7 +46,7 @@ impl Shape {
         }
     }
 
-    /// The content of a key without its entries.
+    /// Returns the accounted size of a key without its entries.
     pub(crate) fn key_cost(self, key_len: usize) -> u64 {
         let index_bytes = match self {
             Shape::Vectors(format) => vector_set::partitions(format).added_bytes(),
@@ -53,7 +55,7 @@ impl Shape {
         Store::cost(key_len, 0) + 2 * Store::list_cost() + index_bytes
     }
 
-    /// About the content that an entry adds, and rather too much.
+    /// Returns a conservative estimate of an entry's accounted size.
     pub(crate) fn cost(self, name: &[u8], body: &[u8]) -> u64 {
         let index_bytes = match self {
             Shape::Vectors(format) => format.dimensions as u64 / 4 + 64,
@@ -63,7 +65,7 @@ impl Shape {
         Store::element_cost(name + body + 8) + Store::element_cost(name + 8) + index_bytes
     }
 
-    /// Adds an entry, or replaces it; says whether it is new.
+    /// Adds or replaces an entry, and returns whether it is new.
     pub(crate) fn put(self, edit: &mut Edit<'_>, name: &[u8], body: &[u8]) -> Result<bool> {
         match self {
             Shape::Vectors(format) => vector_set::put(edit, format, name, body),
@@ -79,7 +81,7 @@ impl Shape {
         }
     }
 
-    /// A body for people: the vector or the score, and behind it the attributes or the payload.
+    /// Formats a body for display: the vector or score, then the attributes or payload.
     pub(crate) fn text(self, body: &[u8]) -> Vec<u8> {
         let (head, rest) = match self {
             Shape::Vectors(format) => {
@@ -141,7 +143,7 @@ impl<'a> Module<'a> {
         }
     }
 
-    /// Shows all entries, in an order that only their names decide.
+    /// Calls `each` for every entry, in an order that depends only on the names.
     pub(crate) fn for_each(&self, each: &mut EachEntry<'_>) -> Result<()> {
         match self.shape {
             Shape::Vectors(format) => {
@@ -162,7 +164,7 @@ impl<'a> Module<'a> {
     }
 }
 
-/// A part of an element, which is copied only if the element lies in chunks.
+/// Returns a byte range of an element, copying only if it is stored in chunks.
 #[inline]
 fn bytes(element: Value<'_>, range: Range<u64>) -> Result<Cow<'_, [u8]>> {
     if range.start > range.end || range.end > element.len() {

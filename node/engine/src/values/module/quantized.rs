@@ -1,22 +1,22 @@
-//! The vectors of a vector set, as Redis keeps them: the length apart from the direction, and that in few bits.
+//! Vector quantization as in Redis's vector sets: the L2 norm, and the quantized unit vector.
 //!
 //! ```text
-//! vector: length f32 | the direction's greatest magnitude f32, or 0 | codes
+//! vector: norm f32 | largest absolute component of the unit vector f32, or 0 | codes
 //! ```
 
-/// The most numbers of a vector.
+/// Maximum number of dimensions.
 pub(crate) const DIMENSIONS_MAX: usize = 65_536;
 /// The bytes before the codes.
 const HEAD_BYTES: usize = 8;
 /// The code of the greatest magnitude.
 const CODE_MAX: f32 = 127.0;
 
-/// The code of one number. The values are those of Redis's dumps.
+/// The encoding of one component. The discriminants match Redis's dumps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quantization {
     Float = 0,
     Byte = 1,
-    /// Its sign. The bits are filled up to whole words of 64.
+    /// Only the sign. The bits are padded to whole 64-bit words.
     Bit = 2,
 }
 
@@ -83,7 +83,7 @@ impl Format {
         sums.iter().take(self.dimensions).map(|sum| (sum / root) as f32).collect()
     }
 
-    /// The vector of these numbers; None if its length is not finite.
+    /// Normalizes and quantizes a vector. Returns `None` if its norm is not finite.
     pub(crate) fn encode(self, numbers: &[f32]) -> Option<Vec<u8>> {
         let length =
             numbers.iter().map(|it| f64::from(*it) * f64::from(*it)).sum::<f64>().sqrt() as f32;
@@ -118,7 +118,7 @@ impl Format {
         length.is_finite().then_some(vector)
     }
 
-    /// Appends numbers that point where a vector does.
+    /// Appends the dequantized components, without scaling by the norm.
     pub(crate) fn push_direction(self, vector: &[u8], out: &mut Vec<f32>) {
         let (_, range, codes) = parts(vector);
         let (step, sign) =
@@ -132,7 +132,7 @@ impl Format {
         }
     }
 
-    /// The numbers of a vector, as far as they are kept.
+    /// Reconstructs the components, as far as quantization allows.
     pub(crate) fn numbers(self, vector: &[u8]) -> Vec<f32> {
         let (mut numbers, (length, ..)) = (Vec::new(), parts(vector));
         self.push_direction(vector, &mut numbers);
@@ -142,7 +142,7 @@ impl Format {
         numbers
     }
 
-    /// Whether bytes from a dump could be a vector. No number of a direction is much above 1.
+    /// Validates a vector from a dump. No component of a unit vector is much above 1.
     pub(super) fn is_vector(self, vector: &[u8]) -> bool {
         vector.len() == self.vector_bytes() && {
             let (length, range, codes) = parts(vector);
@@ -151,7 +151,7 @@ impl Format {
         }
     }
 
-    /// One minus the cosine: 0 to 2.
+    /// Returns the cosine distance, from 0 to 2.
     pub(crate) fn distance(self, one: &[u8], other: &[u8]) -> f32 {
         let ((_, range, one), (_, other_range, other)) = (parts(one), parts(other));
         let distance = match self.quantization {
@@ -170,7 +170,7 @@ impl Format {
     }
 }
 
-/// The length, the greatest magnitude and the codes of a vector.
+/// Splits a vector into its norm, largest absolute component and codes.
 #[inline]
 pub(crate) fn parts(vector: &[u8]) -> (f32, f32, &[u8]) {
     let (head, _) = vector.as_chunks();
@@ -181,7 +181,7 @@ pub(crate) fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
     bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes))
 }
 
-/// Sixteen sums side by side give the same bits with any vector instructions.
+/// Dot product with sixteen fixed accumulators, so that the result is the same for any SIMD width.
 fn dot(one: &[u8], other: &[u8]) -> f32 {
     let mut sums = [0.0; 16];
     let mut add = |one: &[u8], other: &[u8]| {

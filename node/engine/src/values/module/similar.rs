@@ -1,4 +1,4 @@
-//! The elements of a vector set that are nearest to a vector.
+//! Nearest-neighbour search in a vector set.
 
 use std::collections::BinaryHeap;
 
@@ -8,13 +8,14 @@ use super::vector_set::{Element, VectorSet, partitions};
 use crate::base::failure::Outcome;
 use crate::values::vectors::Query;
 
-/// A set of so many elements is searched exactly, since its partitions would all be read.
+/// Sets up to this size are searched exactly, since all their partitions would be read anyway.
 const SCANNED_MAX: u64 = 1000;
 
-/// Says whether an element may be found.
+/// Returns whether an element may be in the results.
 pub(crate) type Filter<'f> = dyn FnMut(&Element<'_>) -> Outcome<bool> + 'f;
 
-/// The nearest so far, the farthest on top. The bits of a distance have its order, since none is negative.
+/// A max-heap of the nearest elements so far. Distances are non-negative, so their bits sort
+/// numerically.
 struct Nearest {
     heap: BinaryHeap<(u32, u32)>,
     count: u64,
@@ -36,7 +37,8 @@ impl Nearest {
 }
 
 impl VectorSet<'_> {
-    /// Distances and numbers, the nearest first. Without an effort the answer is exact.
+    /// Returns distances and element numbers, nearest first. The search is exact if `effort` is
+    /// `None`.
     pub(crate) fn nearest(
         &self,
         vector: &[u8],

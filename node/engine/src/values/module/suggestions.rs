@@ -12,9 +12,9 @@ use super::{EachEntry, damaged};
 use crate::base::case::lower_case;
 use crate::base::failure::{Failure, Outcome};
 
-/// The longest string. Both of its forms lie in the first chunk of an element.
+/// Maximum string length. The lower-case and original forms both fit in an element's first chunk.
 pub(crate) const STRING_BYTES_MAX: usize = 1000;
-/// The most bytes before the payload. Lower case makes a string half as long again at most.
+/// Maximum size before the payload. Lower-casing grows a string by at most 50%.
 const HEAD_BYTES_MAX: u64 = 3 * STRING_BYTES_MAX as u64;
 
 pub(crate) fn body(score: f32, payload: &[u8]) -> Vec<u8> {
@@ -64,7 +64,7 @@ pub(super) fn remove(edit: &mut Edit<'_>, string: &[u8]) -> Result<()> {
     if is_there { edit.list_remove(place, 1) } else { Ok(()) }
 }
 
-/// Is shown a string in lower case, the string and its score; `false` ends the walk.
+/// Callback for the lower-case string, the original and its score. Returns `false` to stop.
 type EachString<'e> = dyn FnMut(&[u8], &[u8], f32) -> bool + 'e;
 
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ impl Suggestions<'_> {
         })
     }
 
-    /// Shows the strings from `lower` on.
+    /// Calls `each` for the strings from `lower` on.
     pub(crate) fn walk(&self, lower: &[u8], each: &mut EachString<'_>) -> Result<()> {
         let from = self.0.seek(|element| Ok(element.cmp(lower)))?.place;
         self.0.elements(from, false, &mut |element: Value<'_>| {

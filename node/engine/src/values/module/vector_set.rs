@@ -1,10 +1,11 @@
-//! A vector set. An element's number is its place in the first list, so the last one fills the gap of a removal.
+//! Vector set storage. An element's number is its index in the first list, so removal swaps in the
+//! last element.
 //!
 //! ```text
-//! element:     the name's length u16 | name | body
-//! body:        vector | 1 and the attributes, if it has any
+//! element:     name length u16 | name | body
+//! body:        vector | 1 and the attributes, if any
 //! second list: `n` name -> number u32, and the partitions under `ix`
-//! words:       four of the format | elements with attributes
+//! words:       format (4 words) | number of elements with attributes
 //! ```
 
 use std::borrow::Cow;
@@ -17,7 +18,7 @@ use crate::base::failure::{Failure, Outcome};
 use crate::values::vectors::{Metric, Partitions, VectorId};
 
 const NAME: u8 = b'n';
-/// A removal copies another element, in a pool that may be full.
+/// Bounded because a removal copies another element, even if the pool is full.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn partitions(format: Format) -> Partitions {
@@ -131,7 +132,8 @@ impl<'a> VectorSet<'a> {
         self.tree.named(&listed(name))?.map(|value| self.at(number_in(value)?)).transpose()
     }
 
-    /// Shows the names from one on, in order and with their numbers, until `each` says `false`.
+    /// Calls `each` with the names and numbers in order, starting at `from`, until it returns
+    /// `false`.
     pub(crate) fn names_from(
         &self,
         from: &[u8],
@@ -143,7 +145,7 @@ impl<'a> VectorSet<'a> {
         })
     }
 
-    /// Holds the partitions against the elements; returns how many those have.
+    /// Verifies the partitions against the elements, and returns the number of indexed vectors.
     #[cfg(test)]
     pub(crate) fn indexed(&self) -> Result<u64> {
         partitions(self.format).check(&self.tree, &source(self.format))

@@ -8,7 +8,7 @@ use half::{bf16, f16};
 use super::{Refused, STRING_BYTES_MAX, array, split};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
-/// Deeper than any document may be, so that the parser of the text refuses those with its own words.
+/// Above the document depth limit, so that the JSON parser reports that error.
 const NESTING_MAX: usize = 2 * DEPTH_MAX;
 
 const UNSIGNED: u8 = 0;
@@ -23,7 +23,7 @@ const SIMPLE: u8 = 7;
 /// RedisJSON's own tag for an array of bfloat16.
 const BF16: u64 = 0x10000;
 
-/// What a value begins with.
+/// The header of a CBOR item.
 struct Head {
     major: u8,
     /// The low five bits of its first byte.
@@ -32,7 +32,7 @@ struct Head {
     argument: u64,
 }
 
-/// The text of the document that is all of `bytes`.
+/// Converts a CBOR document, which must fill `bytes`, to JSON text.
 pub(super) fn to_json(mut bytes: &[u8]) -> Result<Vec<u8>, Refused> {
     let mut out = Vec::with_capacity(bytes.len());
     value(&mut bytes, 0, &mut out)?;
@@ -48,7 +48,7 @@ fn head(bytes: &mut &[u8]) -> Result<Head, Refused> {
             let wide = split(bytes, 1 << (info - 24))?;
             wide.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
         }
-        // RedisJSON knows every length before it writes it.
+        // RedisJSON never writes indefinite lengths.
         _ => return Err(Refused::Malformed),
     };
     Ok(Head { major, info, argument })
@@ -130,7 +130,7 @@ fn typed_array(bytes: &mut &[u8], tag: u64, out: &mut Vec<u8>) -> Result<(), Ref
     Ok(())
 }
 
-/// Begins the next element, unless the text is longer by now than any payload could hold.
+/// Writes a comma if needed. Fails if the text has outgrown the maximum payload size.
 fn separate(is_later: bool, out: &mut Vec<u8>) -> Result<(), Refused> {
     out.extend(is_later.then_some(b','));
     if out.len() as u64 <= STRING_BYTES_MAX { Ok(()) } else { Err(Refused::Malformed) }

@@ -29,7 +29,7 @@ const fn tables() -> [[u64; 256]; 8] {
     tables
 }
 
-/// A checksum that grows with what is added.
+/// An incremental checksum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Crc64(u64);
 
@@ -42,7 +42,7 @@ impl Crc64 {
         sum.value()
     }
 
-    /// Adds what follows: eight bytes at a time, each with a table of its own.
+    /// Updates the checksum, using slicing-by-8.
     pub fn add(&mut self, bytes: &[u8]) {
         let (eights, rest) = bytes.as_chunks::<8>();
         for eight in eights {

@@ -1,11 +1,12 @@
-//! Vector sets and dictionaries of suggestions, in the [pieces](super::modules) that modules write.
+//! Vector sets and suggestion dictionaries, in the [module format](super::modules).
 //!
 //! ```text
 //! trietype0 1:     count | each: string and 0, score, payload and 0      version 0 has no payloads
-//! vectorset 1000:  four words of the format | count | each: name, body
+//! vectorset 1000:  format (4 words) | count | each: name, body
 //! ```
 //!
-//! Version 0 needs a [graph](super::graph), which is dear. Version 1000 is Cairn's own, and Redis refuses it.
+//! Version 0 of `vectorset` needs a [graph](super::graph), which is expensive to build. Version
+//! 1000 is specific to Cairn, and Redis rejects it.
 
 use super::modules::{END, Module, Piece, STRING, id, integer, piece, string};
 use super::{Each, Part, Refused, Source, graph, write};
@@ -19,7 +20,7 @@ const UNSIGNED: u8 = 2;
 const DOUBLE: u8 = 4;
 
 impl Module {
-    /// Whether its values are of one of these forms.
+    /// Returns whether this is a supported vector set or suggestion format.
     pub(super) fn has_entries(&self) -> bool {
         matches!(
             (&self.name[..], self.version),
@@ -28,12 +29,12 @@ impl Module {
     }
 }
 
-/// Whether the bytes behind the kind are of one of these forms, which engines before the fourth cannot read.
+/// Returns whether the body has one of these formats, which need engine version 4.
 pub(crate) fn are_entries(mut value: &[u8]) -> bool {
     Module::read(&mut value).is_ok_and(|module| module.has_entries())
 }
 
-/// Hands out all that follows the kind.
+/// Streams the value's RDB body to `put`.
 pub(crate) fn write(
     value: &module::Module<'_>,
     put: &mut dyn FnMut(&[u8]) -> cairn_store::Result<()>,

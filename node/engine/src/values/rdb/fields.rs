@@ -1,35 +1,35 @@
-//! Hashes whose fields have deadlines, as Redis writes them since 7.4.
+//! Hashes with field TTLs, as written by Redis 7.4 and later.
 //!
 //! ```text
-//! 24: earliest deadline u64 | how many fields | each: time, field, value
-//!     time: a length, 0 without a deadline, else 1 + what the deadline is behind the earliest
-//! 25: earliest deadline u64 | a string: the listpack of field, value, deadline of each; 0 without one
-//! 22: as 24, without the earliest deadline: the time is the deadline itself, or 0
-//! 23: as 25, without the earliest deadline
+//! 24: earliest expiry u64 | field count | each: time, field, value
+//!     time: a length; 0 without a TTL, else 1 + (expiry - earliest)
+//! 25: earliest expiry u64 | a string: listpack of field, value, expiry (0 without a TTL)
+//! 22: as 24, without the earliest expiry: the time is the expiry itself, or 0
+//! 23: as 25, without the earliest expiry
 //! ```
 //!
-//! Deadlines are milliseconds since the Unix epoch, little-endian. 22 and 23 are of the release candidates of
-//! Redis 7.4, and are only read, as Redis does.
+//! Expiry times are Unix milliseconds, little-endian. Types 22 and 23 are from the release
+//! candidates of Redis 7.4. As in Redis, they are read but never written.
 
 use cairn_protocol::number::parse_u64;
 
 use super::strings::bytes;
 use super::{Each, Part, Refused, Source, array, listpack, read_length, read_string, write};
 
-/// The kind that is written: each field for itself.
+/// The RDB type that is written, with individually encoded fields.
 pub const KIND: u8 = 24;
-/// The kind of a small hash, which lies in one piece.
+/// The RDB type of a small hash in a listpack.
 pub const KIND_PACKED: u8 = 25;
-/// The same from before Redis 7.4 was released.
+/// The corresponding pre-release types.
 const EARLY_KIND: u8 = 22;
 const EARLY_KIND_PACKED: u8 = 23;
-/// The version of the format that has them: that of Redis 7.4 and 8.0.
+/// The RDB version with these types: that of Redis 7.4 and 8.0.
 pub const VERSION: u16 = 12;
 
-/// No deadline of Redis's is later.
+/// Redis's maximum expiry time for a field.
 const DEADLINE_MAX_MS: u64 = (1 << 48) - 1;
 
-/// Whether a value of that kind may have such fields.
+/// Returns whether `kind` is a hash type with field TTLs.
 #[must_use]
 pub const fn is_kind(kind: u8) -> bool {
     matches!(kind, KIND | KIND_PACKED | EARLY_KIND | EARLY_KIND_PACKED)
@@ -84,7 +84,7 @@ fn show<E: From<Refused>>(
     }
 }
 
-/// What stands before a field's name, where the earliest deadline of the hash is `earliest_ms`.
+/// Encodes a field's expiry time relative to the hash's `earliest_ms`.
 #[must_use]
 pub fn time(deadline_ms: Option<u64>, earliest_ms: u64) -> write::Short {
     write::length(deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1))

@@ -1,12 +1,13 @@
-//! A vector set as Redis writes it, with the links of its graph.
+//! Redis's serialization of vector sets, including the HNSW graph.
 //!
 //! ```text
 //! set:      dimensions | count | quantization, M << 8 | flags | [input dimensions | matrix] | elements
-//! element:  name | [attributes] | codes | how many integers | id | top level, 1 << 24 | levels | length, magnitude
-//! level:    links | room for links | their ids | the place of the longest, and its distance
+//! element:  name | [attributes] | codes | integer count | id | top level, 1 << 24 | levels | norm, magnitude
+//! level:    link count | link capacity | link ids | index and distance of the longest link
 //! ```
 //!
-//! Redis searches along the links as it finds them. So a graph is made for it, and one that is read is left out.
+//! Redis uses the stored links without rebuilding them, so writing builds a graph. Reading discards
+//! it.
 
 use super::entries::{VECTORS, four_integers, push_integers, push_string};
 use super::modules::{END, id, integer, string};
@@ -17,12 +18,12 @@ use crate::values::module::Shape;
 use crate::values::module::quantized::{Format, floats, parts};
 use crate::values::module::vector_set::{self, Element, VectorSet};
 
-/// The links that an element makes, and the most that it takes.
+/// Links that each element creates, and the maximum degree.
 const LINKS: u64 = 16;
 const LINKS_MAX: usize = 128;
-/// Links need not lead to the very nearest.
+/// A low search effort: links need not be the exact nearest neighbours.
 const EFFORT: u64 = 20;
-/// The most numbers in the matrix of REDUCE.
+/// Maximum number of entries in the REDUCE matrix.
 const MATRIX_MAX: usize = 1 << 24;
 
 /// The distances and numbers of each element's neighbours.
@@ -48,7 +49,7 @@ fn turn(number: u32) -> u64 {
     mix(number.into())
 }
 
-/// All that follows the kind; None if the matrix is too large. It takes a search for each element.
+/// Returns the RDB body, or `None` if the matrix is too large. Costs one search per element.
 pub(crate) fn written(set: &VectorSet<'_>) -> Outcome<Option<Vec<u8>>> {
     if set.format.dimensions * set.format.input_dimensions > MATRIX_MAX {
         return Ok(None);

@@ -1,15 +1,16 @@
-//! Small collections since Redis 7.
+//! Listpacks: the compact encoding of small collections since Redis 7.
 //!
 //! ```text
-//! length of all u32 | count u16 (65535: not known) | entries | 0xff            little-endian
-//! entry: its head, text | the length of both, seven bits a byte, the highest first; all but the first of
-//!        these bytes have the top bit set, since they are read from their end
+//! total length u32 | count u16 (65535: unknown) | entries | 0xff            little-endian
+//! entry: head, text | back length: the length of both, 7 bits per byte, highest first. All
+//!        bytes but the first have the top bit set, since they are read backwards
 //! head:  0 + 7 bits: that number        | 10 + 6 bits: text of that length
 //!        110 + 13 bits, signed          | 1110 + 12 bits: text
 //!        0xf0 u32: text | 0xf1 to 0xf4: i16, i24, i32, i64
 //! ```
 //!
-//! Three lengths are [ambiguous](AMBIGUOUS_BYTES): older servers spend a byte more on their back length.
+//! Three lengths are [ambiguous](AMBIGUOUS_BYTES): older servers use one more byte for their back
+//! length.
 
 use cairn_protocol::number::parse_i64;
 
@@ -63,7 +64,7 @@ pub(super) fn widened(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The entries of a listpack that is all of `bytes`. The last item is an error if they do not add up.
+/// Iterates over a listpack that fills `bytes`. The last item is an error if it is inconsistent.
 pub(super) fn entries(
     bytes: &[u8],
 ) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
@@ -124,13 +125,13 @@ fn head_and_text<'b>(rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
     })
 }
 
-/// Bytes of the length that stands behind an entry of `len` bytes.
+/// Returns the size of the back length for an entry of `len` bytes.
 fn length_bytes(len: usize, form: BackLength) -> usize {
     let leading_zero = form == BackLength::Wide && AMBIGUOUS_BYTES.contains(&len);
     (len.max(1).ilog2() / 7) as usize + 1 + usize::from(leading_zero)
 }
 
-/// The length that stands behind an entry of `len` bytes.
+/// Encodes the back length for an entry of `len` bytes.
 fn length_behind(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
     let width = length_bytes(len, form);
     (0..width).map(move |at| {
@@ -139,7 +140,7 @@ fn length_behind(len: usize, form: BackLength) -> impl Iterator<Item = u8> {
     })
 }
 
-/// Takes the length that stands behind an entry of `len` bytes.
+/// Consumes and verifies the back length for an entry of `len` bytes.
 fn check_length(len: usize, form: BackLength, rest: &mut &[u8]) -> Result<(), Refused> {
     let written = split(rest, length_bytes(len, form))?;
     let is_right = written.iter().copied().eq(length_behind(len, form));
@@ -154,7 +155,7 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    /// One without entries.
+    /// Creates an empty listpack.
     pub(crate) fn new(form: BackLength) -> Builder {
         Builder { bytes: vec![0; HEADER_BYTES], count: 0, form }
     }
@@ -191,7 +192,7 @@ impl Builder {
         self.end_entry(start);
     }
 
-    /// Adds text; that of a number as a number, as Redis does.
+    /// Appends a string, encoded as an integer if it is one, as Redis does.
     pub(crate) fn push(&mut self, text: &[u8]) {
         if let Some(value) = parse_i64(text) {
             return self.push_number(value);
@@ -216,7 +217,7 @@ impl Builder {
         self.count += 1;
     }
 
-    /// All of it.
+    /// Returns the finished listpack.
     pub(crate) fn finish(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let len = self.bytes.len() as u32;

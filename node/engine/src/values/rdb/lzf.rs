@@ -1,11 +1,12 @@
-//! LZF, with which Redis packs strings: runs of bytes, and copies of what came before.
+//! LZF, Redis's string compression: literal runs and back references.
 
 use super::{Refused, split};
 
-/// Room that is made for a claimed length at once.
+/// Maximum preallocation for a declared length.
 const RESERVED_MAX: u64 = 64 << 10;
 
-/// Unpacks into `out`, which is emptied first and must come to `len` bytes. It grows with what is there.
+/// Decompresses into `out`, replacing its contents. The result must be `len` bytes. The buffer
+/// grows only as data is produced.
 pub(super) fn unpack(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(), Refused> {
     out.clear();
     out.reserve(len.min(RESERVED_MAX) as usize);
@@ -20,7 +21,7 @@ pub(super) fn unpack(mut packed: &[u8], len: u64, out: &mut Vec<u8>) -> Result<(
             }
             let back = usize::from(control & 31) << 8 | usize::from(split(&mut packed, 1)?[0]);
             let from = out.len().checked_sub(back + 1).ok_or(Refused::Malformed)?;
-            // What is copied may reach into itself: then there is more of it each time.
+            // A back reference may overlap its own output.
             while count > 0 {
                 let now = count.min(out.len() - from);
                 out.extend_from_within(from..from + now);

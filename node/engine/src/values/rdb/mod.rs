@@ -1,19 +1,19 @@
-//! Redis's serialisation of values: what DUMP answers, and what stands behind each key of an RDB file.
+//! Redis's RDB serialization of values, used by DUMP and in RDB files.
 //!
-//! [`read_value`] hands a value on part by part. Nothing here makes room for what a payload only claims:
-//! a length is believed once as many bytes have come. [`write`] has the forms that all versions since Redis
-//! 4 read. A [`payload`] is a value with its footer. [`FileReader`] and [`FileWriter`] have what stands
-//! around the values of an RDB file.
+//! [`read_value`] streams a value part by part. Declared lengths are untrusted: memory is allocated
+//! only as the bytes arrive. [`write`] produces encodings that Redis 4 and later can read. A
+//! [`payload`] is a value with its footer. [`FileReader`] and [`FileWriter`] handle the file
+//! structure around the values.
 //!
 //! ```text
-//! payload: kind u8 | value | version u16 | CRC-64 u64 of all before it     little-endian
+//! payload: type u8 | value | version u16 | CRC-64 u64 of all before it     little-endian
 //! length:  00 + 6 bits | 01 + 14 bits | 0x80 + u32 | 0x81 + u64            big-endian
 //! string:  length, bytes | 0xc0 i8 | 0xc1 i16 | 0xc2 i32                   little-endian
-//!          | 0xc3, packed length, length, LZF
+//!          | 0xc3, compressed length, length, LZF
 //! ```
 //!
-//! This room knows bytes alone: no keys, no store, no files. Sources: Redis's RDB format as its
-//! documentation and the "RDB file format" pages describe it, the listpack specification, LibLZF.
+//! This module handles only bytes, not the keyspace or the file system. Sources: Redis's
+//! documentation and the "RDB file format" pages, the listpack specification, LibLZF.
 
 mod cbor;
 mod crc64;
@@ -49,14 +49,14 @@ pub use strings::{read_length, read_string};
 
 use cairn_protocol::number::IntText;
 
-/// No string is longer, packed or not.
+/// Maximum string length, compressed or not.
 const STRING_BYTES_MAX: u64 = 512 << 20;
 
 /// The server that a value is written for. It matters only for a stream with a string of 16,378, 2,097,146 or
 /// 268,435,450 bytes: servers disagree on its encoding, and crash on the one that is not theirs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Target {
-    /// Redis since 8.8. Such a stream gets a kind that all other servers refuse.
+    /// Redis 8.8 and later. Such a stream gets an RDB type that all other servers reject.
     #[default]
     Redis,
     /// Valkey since 9.1.
@@ -65,12 +65,12 @@ pub enum Target {
     Older,
 }
 
-/// The bytes of a value that is being read.
+/// A source of serialized bytes.
 ///
-/// Whoever reads a file must not make room for what is asked for before it has come: a length may claim
-/// anything. An error of its own such a source keeps, and says that it has ended.
+/// Lengths are untrusted, so a file source must not allocate for a request before the bytes arrive.
+/// On an I/O error, it stores the error and reports end of input.
 pub trait Source {
-    /// The next `len` bytes, to be used before the next call; `None` when there are not so many.
+    /// Returns the next `len` bytes, valid until the next call, or `None` if fewer remain.
     fn take(&mut self, len: u64) -> Option<&[u8]>;
 }
 
@@ -85,13 +85,13 @@ impl Source for &[u8] {
 /// Why a value cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// It is not what its kind says, or ends too soon.
+    /// The value is invalid for its type, or truncated.
     Malformed,
-    /// It is of a type that this build does not know; which.
+    /// This build does not support the described type.
     Unknown(&'static str),
 }
 
-/// An entry of a small collection that lies in one piece.
+/// An entry of a compact encoding, such as a listpack.
 #[derive(Clone, Copy)]
 enum Entry<'b> {
     Text(&'b [u8]),
@@ -111,14 +111,14 @@ impl Entry<'_> {
     }
 }
 
-/// The next bytes of a piece.
+/// Splits off the next `len` bytes.
 fn split<'b>(bytes: &mut &'b [u8], len: usize) -> Result<&'b [u8], Refused> {
     let (head, tail) = bytes.split_at_checked(len).ok_or(Refused::Malformed)?;
     *bytes = tail;
     Ok(head)
 }
 
-/// The next bytes, as many as a number has.
+/// Splits off the next `N` bytes.
 fn array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Refused> {
     let (head, tail) = bytes.split_first_chunk().ok_or(Refused::Malformed)?;
     *bytes = tail;

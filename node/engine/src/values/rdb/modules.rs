@@ -1,13 +1,13 @@
-//! The data that modules write: RedisJSON's documents, and the names of RediSearch's indexes.
+//! Module data: RedisJSON's documents, and the names of RediSearch's indexes.
 //!
 //! ```text
-//! value:  id | pieces | 0          id: a length, with the type's name in 9 x 6 bits and its version in 10
-//! piece:  1 or 2, a length | 3, f32 | 4, f64 | 5, a string
+//! value:  id | items | 0       id: a length, with the type's name in 9 x 6 bits and its version in 10
+//! item:   1 or 2, a length | 3, f32 | 4, f64 | 5, a string
 //! ```
 //!
-//! A document of version 4 is one string of [CBOR](super::cbor), and one of version 3 is one string with its text. In
-//! version 2 a count follows the text, and two strings if that is not 0. Version 0 has a piece for the type of each
-//! value, and pieces for what the value holds.
+//! A version 4 document is one [CBOR](super::cbor) string, and a version 3 document is one JSON
+//! string. In version 2 a count follows the text, then two strings if it is not 0. Version 0 has an
+//! item for each value's type, followed by items for its contents.
 
 use std::fmt;
 
@@ -16,10 +16,10 @@ use super::strings::bytes;
 use super::{Each, Part, Refused, Source, array, cbor, entries, read_length, read_string, write};
 use crate::values::json::{DEPTH_MAX, Number, escape, print_number};
 
-/// The kind of a module's value.
+/// The RDB type of a module value.
 pub const KIND: u8 = 7;
 
-/// What stands before the data that modules have attached to a key, and these before the key's kind.
+/// Opcode for module metadata attached to a key. The metadata precedes the key's type.
 pub(super) const KEY_DATA: u8 = 243;
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -34,13 +34,13 @@ const CBOR: u64 = 4;
 pub(super) const END: u64 = 0;
 pub(super) const STRING: u64 = 5;
 
-/// A type that a module has.
+/// A module type's name and encoding version.
 pub(super) struct Module {
     pub(super) name: String,
     pub(super) version: u64,
 }
 
-/// The data that a module keeps outside all keys.
+/// A module's auxiliary data, which belongs to no key.
 pub(super) enum Data {
     Nothing,
     /// The names of indexes.
@@ -86,7 +86,7 @@ impl Module {
         Ok(text)
     }
 
-    /// Reads data that belong to no key, to their end.
+    /// Reads a module's auxiliary data to the end.
     pub(super) fn read_data(&self, source: &mut impl Source) -> Result<Data, Refused> {
         let is_counted = matches!(self.name.as_str(), INDEXES | DICTIONARIES);
         let data = match piece(source)? {
@@ -111,17 +111,17 @@ pub fn json(text: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Whether the bytes behind [`KIND`] are a document in CBOR, which engines before the fourth cannot read.
+/// Returns whether the bytes after [`KIND`] are a CBOR document, which needs engine version 4.
 pub(crate) fn is_cbor(mut value: &[u8]) -> bool {
     read_length(&mut value) == Ok(id(JSON, CBOR))
 }
 
-/// Reads a document; returns it with its kind, in the form that all builds read.
+/// Reads a document and re-encodes it, with its type byte, in the format that all builds read.
 pub(super) fn in_known_form(module: &Module, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
     Ok([&[KIND][..], &json(&module.read_json(source)?)].concat())
 }
 
-/// Goes past the data that modules have attached to a key: how many have, and a name of four bytes and pieces for each.
+/// Skips a key's module metadata: a count, then a four-byte name and items for each module.
 pub(super) fn skip_key_data(source: &mut impl Source) -> Result<(), Refused> {
     each(source, |source| {
         skip(source, 4)?;
@@ -203,8 +203,9 @@ fn read_node(source: &mut impl Source, depth: usize, out: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// The rest of a definition differs from version to version. But each begins with its name, its flags, the count of
-/// its fields, and a field's name with a number. Its rule has a score, a float, and no other name comes before that.
+/// Extracts index names heuristically, since the format varies by version. Each definition starts
+/// with its name, flags, field count, and a field name followed by a number. No other definition
+/// starts before the float score of its rule.
 fn index_names(source: &mut impl Source) -> Result<Data, Refused> {
     let (mut names, mut recent, mut is_within) = (Vec::new(), Vec::new(), false);
     let mut has_rule = false;
@@ -234,7 +235,8 @@ mod tests {
     use super::*;
     use crate::values::rdb::read_value;
 
-    /// Pieces, separated by blanks: numbers, with a point floats, and else strings, `~` being a zero byte.
+    /// Encodes space-separated items: integers, floats (with a point) and strings, where `~` is a
+    /// NUL.
     fn pieces(name: &str, version: u64, text: &str) -> Vec<u8> {
         let mut out = write::length(id(name, version)).as_bytes().to_vec();
         for word in text.split(' ') {

@@ -1,19 +1,19 @@
-//! Values as Redis since 8.6 and Valkey since 9.0 write them, in the form that all builds read.
+//! Converts values from Redis 8.6+ and Valkey 9.0+ to the format that all builds read.
 //!
-//! Most kinds have stayed as they were: a payload of these gets another footer. What has changed:
+//! Most types are unchanged, and their payloads only need a new footer. These differ:
 //!
 //! ```text
-//! Valkey 22: a hash whose fields have deadlines: how many | each: field, value, deadline i64, -1 without one
-//! Redis 26:  a stream as 21 | how long producers' ids are kept | how many of each at most
-//!            producers, for each: name | ids, for each: a string, the entry's id | ids ever | known ones  lengths
-//! Redis 27:  the same, and behind the consumers of each group the entries that these have given back: ids
+//! Valkey 22: hash with field TTLs: count | each: field, value, expiry i64 (-1 without a TTL)
+//! Redis 26:  a stream as 21 | IDMP duration | maximum IDs per producer
+//!            producers, each: name | IDs, each: a string, the entry ID | added | duplicates   lengths
+//! Redis 27:  the same, with the IDs of NACKed entries after each group's consumers
 //! ```
 //!
-//! Hashes with [templates](super::templates) become plain ones, and documents in CBOR become text. Data that modules
-//! have attached to a key are left out. All values are [normalized](super::normalize).
+//! Hashes with [templates](super::templates) become plain hashes, and CBOR documents become text.
+//! Module metadata on keys is dropped. All values are [normalized](super::normalize).
 //!
-//! The ids of producers are not kept. An entry that was given back is pending for a consumer of its own, so that
-//! XAUTOCLAIM hands it to whoever asks next.
+//! Producers' idempotency IDs are dropped. NACKed entries become pending for a placeholder
+//! consumer, so that the next XAUTOCLAIM claims them.
 
 use super::modules::{self, Module};
 use super::normalize::{may_apply, normalized};
@@ -24,18 +24,18 @@ use super::{
 
 /// The newest version of Redis's format that is read: that of Redis 8.10.
 pub const REDIS_MAX: u16 = 15;
-/// That of Redis 8.8, which has [`STREAM_WITH_RETURNS`].
+/// The RDB version of Redis 8.8, which has [`STREAM_WITH_RETURNS`].
 pub(crate) const WITH_RETURNS: u16 = 14;
-/// From this version on a payload that Redis sends to its replicas may have 0 in the place of its checksum.
+/// From this version on, payloads that Redis sends to its replicas may have a zero checksum.
 const UNSUMMED_SINCE: u16 = 15;
-/// That of Valkey 9, which counts its own.
+/// The RDB version of Valkey 9, which has its own numbering.
 pub const VALKEY: u16 = 80;
 
-/// A hash of Valkey whose fields have deadlines.
+/// Valkey's hash with field TTLs.
 pub(super) const VALKEY_HASH: u8 = 22;
-/// A stream that knows what its producers have sent.
+/// A stream with idempotent producer state.
 pub(super) const STREAM_WITH_PRODUCERS: u8 = 26;
-/// The same, whose consumers may give entries back.
+/// A stream that can also have NACKed entries.
 pub(crate) const STREAM_WITH_RETURNS: u8 = 27;
 /// An array.
 pub(super) const ARRAY: u8 = 28;
@@ -44,11 +44,11 @@ const STREAM: u8 = 21;
 
 const ID_BYTES: u64 = 16;
 const TIME_BYTES: u64 = 8;
-/// The consumer that has the entries which others have given back.
+/// The placeholder consumer for NACKed entries.
 pub(crate) const NOBODY: &[u8] = b"nobody";
 
-/// A payload in the form that all builds read, if it is of a newer version than they know. None for any other, and
-/// for one that is damaged or makes no sense: RESTORE says what is wrong with it.
+/// Converts a newer payload to the format that all builds read. Returns `None` if it is not newer
+/// or is invalid, in which case RESTORE reports the error.
 #[must_use]
 pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
     let version = version_of(given)?;
@@ -69,7 +69,7 @@ pub fn in_known_form(given: &[u8]) -> Option<Vec<u8>> {
     Some(payload::seal(known.unwrap_or_else(|| content.to_vec()), payload::VERSION))
 }
 
-/// Whether a payload is to be asked for [`in_known_form`].
+/// Returns whether a payload may need [`in_known_form`].
 #[must_use]
 #[inline]
 pub fn is_newer(given: &[u8]) -> bool {
@@ -87,7 +87,8 @@ fn version_of(given: &[u8]) -> Option<u16> {
     Some(u16::from_le_bytes([footer[0], footer[1]]))
 }
 
-/// The kind and the bytes of a value as all builds read it; None if that is how it was given.
+/// Returns the type byte and body in the format that all builds read, or `None` if no conversion is
+/// needed.
 pub(super) fn known_kind(
     kind: u8,
     is_valkey: bool,
@@ -99,7 +100,8 @@ pub(super) fn known_kind(
     })
 }
 
-/// The content with another kind, for one that older builds do not know; None where they do.
+/// Converts a type that older builds do not know to one that they do. Returns `None` for other
+/// types.
 fn older_kind(kind: u8, is_valkey: bool, mut value: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     match kind {
         VALKEY_HASH if is_valkey => hash(value).map(Some),
@@ -186,7 +188,7 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
                 name.push(b'_');
             }
             write::push_string(&mut out, &name);
-            // It was seen at the beginning of time, and was never given anything.
+            // Seen time 0; never active.
             out.extend_from_slice(&0i64.to_le_bytes());
             out.extend_from_slice(&(-1i64).to_le_bytes());
             out.extend_from_slice(write::length(returned).as_bytes());
@@ -199,7 +201,7 @@ fn stream(kind: u8, value: &[u8]) -> Result<Vec<u8>, Refused> {
 
 type Pass<'p> = dyn FnMut(&mut &[u8]) -> Result<(), Refused> + 'p;
 
-/// Goes past what a stream knows of its producers.
+/// Skips a stream's idempotent producer state.
 pub(super) fn skip_producers(source: &mut impl Source) -> Result<(), Refused> {
     skip_lengths(source, 2)?;
     each(source, |source| {
@@ -212,8 +214,8 @@ pub(super) fn skip_producers(source: &mut impl Source) -> Result<(), Refused> {
     skip_lengths(source, 2)
 }
 
-/// Goes past an array: how many elements there are, whether it says where the next one goes, and each behind its
-/// place, as a string, an integer, a double or a short string.
+/// Skips an array: the element count, an optional insert position, then each element's index and
+/// value (a string, integer, double or short string).
 pub(super) fn skip_array(source: &mut impl Source) -> Result<(), Refused> {
     let count = read_length(source)?;
     let has_next = read_length(source)?;
@@ -241,7 +243,7 @@ mod tests {
         (0..hex.len()).step_by(2).map(digit).collect()
     }
 
-    /// What DUMP of redis-server 8.8.0 and valkey-server 9.1 has answered, and what is there then.
+    /// Dumps from redis-server 8.8.0 and valkey-server 9.1, with checks of the restored values.
     const PAYLOADS: [(&str, &[(&str, &str)]); 7] = [
         ("000568656c6c6f0e00112907093607347b", &[("GET k", "$5|hello")]),
         ("000568656c6c6f5000ac5816e7fb6647fe", &[("GET k", "$5|hello")]),
@@ -267,7 +269,7 @@ mod tests {
                 ),
             ],
         ),
-        // Of four pending entries two were given back.
+        // Two of four pending entries were NACKed.
         (
             "1b011000000000000000010000000000000001c3333a113a0000001900040100010101816102000102200a40010004200900012\
              00900016009401500026009000320130003200900ff0404010101000004010267310401040400000000000000010000000000\

@@ -13,7 +13,7 @@ use crate::values::module::quantized::Quantization;
 
 /// The prefix of a string that is compressed with LZF.
 const COMPRESSED: u8 = 0xc3;
-/// LZF makes at most 88 bytes of one.
+/// Maximum expansion factor of LZF decompression.
 const EXPANSION_MAX: usize = 88;
 
 /// Whether [`normalized`] may change a value, judged by its first bytes and its length.
@@ -25,7 +25,8 @@ pub(super) fn may_apply(kind: u8, mut value: &[u8]) -> bool {
     }
 }
 
-/// The kind and the rewritten value. None if nothing changes, or if the value is malformed: RESTORE reports that.
+/// Returns the RDB type followed by the rewritten value. Returns `None` if nothing changes or if
+/// the value is malformed, which RESTORE reports.
 pub(super) fn normalized(kind: u8, value: &[u8]) -> Option<Vec<u8>> {
     if !may_apply(kind, value) {
         return None;
@@ -52,7 +53,7 @@ impl Rewrite<'_> {
     fn value(&mut self, kind: u8) -> Result<(), Refused> {
         match kind {
             modules::KIND => self.vectors(),
-            // Each node of a stream has its first id.
+            // Each stream node is preceded by its master ID.
             15 | 19 | 21 => (0..read_length(&mut self.rest)?).try_for_each(|_| {
                 skip_string(&mut self.rest)?;
                 self.listpack()
@@ -86,7 +87,7 @@ impl Rewrite<'_> {
         }
         let widened = listpack::widened(read_string(&mut self.rest, &mut Vec::new())?);
         let Some(widened) = widened else { return Ok(()) };
-        // It is written uncompressed, and no request could hold more.
+        // The output is uncompressed and must fit in a request.
         if (self.out.len() + widened.len()) as u64 > STRING_BYTES_MAX {
             return Err(Refused::Malformed);
         }
@@ -94,7 +95,7 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// [`graph`](super::graph) has the layout.
+    /// See [`graph`](super::graph) for the layout.
     fn vectors(&mut self) -> Result<(), Refused> {
         read_length(&mut self.rest)?;
         let [_, count, settings, flags] = four_integers(&mut self.rest)?;
@@ -140,7 +141,7 @@ mod tests {
     use crate::values::rdb::payload;
     use crate::values::rdb::tests::mutated;
 
-    /// A payload's content whose listpack has `long` and then `others`.
+    /// Builds a payload body whose listpack holds `long`, then `others`.
     fn content(head: &[u8], form: BackLength, long: &[u8], others: &[&str]) -> Vec<u8> {
         let (mut pack, mut out) = (Builder::new(form), head.to_vec());
         pack.push(long);

@@ -1,21 +1,21 @@
-//! What DUMP answers and RESTORE takes: a value between the byte that tells its kind and a footer.
+//! The DUMP/RESTORE payload: an RDB type byte, the value and a footer.
 
 use super::Crc64;
 
-/// The version of the format that Redis 7.0 has: that and all later ones read it.
+/// RDB version of Redis 7.0, which all later releases also read.
 pub const VERSION: u16 = 10;
-/// That of Redis 7.2.
+/// RDB version of Redis 7.2.
 pub const VERSION_MAX: u16 = 11;
-/// Bytes of version and checksum.
+/// Size of the footer: version and checksum.
 pub const FOOTER_BYTES: usize = 10;
 
-/// The content of a payload: `None` if it is none, or damaged, or of a newer Redis.
+/// Returns the payload without its footer, or `None` if it is truncated, corrupt or too new.
 #[must_use]
 pub fn open(payload: &[u8]) -> Option<&[u8]> {
     open_up_to(payload, VERSION_MAX)
 }
 
-/// The same, up to another version.
+/// Like [`open`], but accepts RDB versions up to `version_max`.
 #[must_use]
 pub fn open_up_to(payload: &[u8], version_max: u16) -> Option<&[u8]> {
     let (summed, sum) = payload.split_last_chunk::<8>()?;
@@ -24,7 +24,7 @@ pub fn open_up_to(payload: &[u8], version_max: u16) -> Option<&[u8]> {
     (u16::from_le_bytes(*version) <= version_max && is_whole).then_some(content)
 }
 
-/// What ends a payload: `sum` is that of all before it.
+/// Returns the payload footer. `sum` is the checksum of the preceding bytes.
 #[must_use]
 pub fn footer(mut sum: Crc64, version: u16) -> [u8; FOOTER_BYTES] {
     let mut footer = [0; FOOTER_BYTES];
@@ -34,7 +34,7 @@ pub fn footer(mut sum: Crc64, version: u16) -> [u8; FOOTER_BYTES] {
     footer
 }
 
-/// A payload of such content.
+/// Appends the footer to `content`.
 #[must_use]
 pub fn seal(mut content: Vec<u8>, version: u16) -> Vec<u8> {
     let mut sum = Crc64::default();

@@ -1,4 +1,4 @@
-//! Values of all kinds, part by part.
+//! Streaming decoder for RDB values.
 
 use cairn_protocol::number::parse_f64;
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::values::module::Shape;
 
-/// A part of a value. All parts of one are of one sort, which tells its type.
+/// One decoded part of a value. The variant determines the value's type.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Part<'p> {
     /// A whole string.
@@ -20,30 +20,32 @@ pub enum Part<'p> {
     Member(&'p [u8]),
     /// A field of a hash, and its value.
     Field(&'p [u8], &'p [u8]),
-    /// The same with the field's deadline, in milliseconds since the Unix epoch: in one hash some fields may
-    /// have one.
+    /// A hash field, its value and its expiry time in Unix milliseconds. A hash may mix fields with
+    /// and without a TTL.
     Expiring(&'p [u8], &'p [u8], u64),
-    /// A member of a sorted set, and its score, which is a number.
+    /// A sorted set member and its score, which is never NaN.
     Scored(&'p [u8], f64),
     /// A part of a stream.
     Stream(StreamPart<'p>),
-    /// A whole JSON document, as a text that nobody has checked.
+    /// A whole JSON document, as unvalidated text.
     Json(&'p [u8]),
-    /// The name and the body of an entry in a vector set or a dictionary of suggestions, which nobody has checked.
+    /// The name and unvalidated body of an entry in a vector set or suggestion dictionary.
     Entry(Shape, &'p [u8], &'p [u8]),
 }
 
-/// What is done with the parts; an error ends the reading.
+/// Callback for decoded parts. An error stops decoding.
 pub type Each<'e, E> = dyn FnMut(Part<'_>) -> Result<(), E> + 'e;
 
 type EachPair<'e, E> = dyn FnMut(&[u8], &[u8]) -> Result<(), E> + 'e;
 
-/// Reads a value of the kind that the byte before it says, and shows `each` its parts: at least one.
+/// Decodes a value of RDB type `kind` and calls `each` for every part. A valid value has at least
+/// one.
 ///
-/// A member or field may come twice: that is for `each` to notice.
+/// `each` is responsible for detecting duplicate members and fields.
 ///
 /// # Errors
-/// [`Refused`] for what is no such value, and what `each` returns. Parts have been shown by then.
+/// [`Refused`] for an invalid value, or any error from `each`. Some parts may already have been
+/// visited.
 pub fn read_value<E: From<Refused>>(
     kind: u8,
     source: &mut impl Source,
@@ -80,7 +82,7 @@ pub fn read_value<E: From<Refused>>(
     if is_empty { Err(Refused::Malformed.into()) } else { Ok(()) }
 }
 
-/// Values whose parts are strings of their own, counted.
+/// Decodes a collection stored as a count followed by separate strings.
 fn read_plain<E: From<Refused>>(
     kind: u8,
     source: &mut impl Source,
@@ -109,7 +111,7 @@ fn read_plain<E: From<Refused>>(
     Ok(())
 }
 
-/// Small collections, which lie in one piece.
+/// Decodes a compact collection: a zipmap, ziplist, intset or listpack.
 fn read_piece<E: From<Refused>>(kind: u8, piece: &[u8], each: &mut Each<'_, E>) -> Result<(), E> {
     let mut field = |field: &[u8], value: &[u8]| each(Part::Field(field, value));
     match kind {
@@ -172,7 +174,7 @@ fn is_plain_node(source: &mut impl Source) -> Result<bool, Refused> {
     }
 }
 
-/// A score as it was written before Redis 4.
+/// Reads a score in the text format used before Redis 4.
 fn read_score_text(source: &mut impl Source) -> Result<f64, Refused> {
     a_number(match byte(source)? {
         253 => None,

@@ -1,18 +1,17 @@
-//! Values that somebody else reads: where they end.
+//! Skips over RDB values without decoding them.
 
 use super::strings::{byte, bytes};
 use super::{Refused, Source, newer, read_length, skip_string};
 
-/// Bytes of a stream's entry id where it is no string.
+/// Size of a raw stream entry ID.
 const ID_BYTES: u64 = 16;
 const TIME_BYTES: u64 = 8;
 
-/// Goes past a value of the kind that the byte before it says, of any type but modules'; `is_valkey` says whose
-/// kind that is. What is in its
-/// strings is not looked at.
+/// Skips a non-module value of RDB type `kind` without inspecting its strings. `is_valkey` selects
+/// Valkey's type numbering.
 ///
 /// # Errors
-/// [`Refused`] for a kind that this build does not know, or a value that ends too soon.
+/// [`Refused`] for an unknown type or a truncated value.
 pub fn skip_value(kind: u8, is_valkey: bool, source: &mut impl Source) -> Result<(), Refused> {
     match kind {
         newer::VALKEY_HASH if is_valkey => each(source, |source| {
@@ -43,7 +42,7 @@ pub fn skip_value(kind: u8, is_valkey: bool, source: &mut impl Source) -> Result
             skip_stream(kind, source)?;
             newer::skip_producers(source)
         }
-        // Hashes whose fields have deadlines: the first of these, and each field's.
+        // Hashes with field TTLs: the earliest expiry time (type 24 only), then one per field.
         22 | 24 => {
             skip(source, if kind == 24 { TIME_BYTES } else { 0 })?;
             each(source, |source| {
@@ -82,7 +81,7 @@ fn skip_stream(kind: u8, source: &mut impl Source) -> Result<(), Refused> {
     })
 }
 
-/// Goes past as many of something as stands before them.
+/// Reads a count, then skips that many items.
 pub(super) fn each<S: Source>(
     source: &mut S,
     mut skip_one: impl FnMut(&mut S) -> Result<(), Refused>,
@@ -102,7 +101,7 @@ pub(super) fn skip(source: &mut impl Source, len: u64) -> Result<(), Refused> {
     bytes(source, len).map(drop)
 }
 
-/// Goes past what a module has written, part by part.
+/// Skips a module's serialized data.
 pub(super) fn skip_module(source: &mut impl Source) -> Result<(), Refused> {
     loop {
         match read_length(source)? {

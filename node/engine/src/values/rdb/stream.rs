@@ -1,19 +1,19 @@
-//! Streams: entries in listpacks, what is known of the whole, and its groups.
+//! RDB encoding of streams: entries in listpacks, stream metadata and consumer groups.
 //!
 //! ```text
-//! nodes, for each: its first id, as a string of 16 bytes, big-endian | a listpack, as a string
-//! entries | last id | since Redis 7: first id | greatest deleted id | entries ever added       lengths
-//! groups, for each: name | last id | since Redis 7: entries read
-//!     pending entries, for each: id, 16 bytes, big-endian | delivered at i64 | deliveries
-//!     consumers, for each: name | seen at i64 | since 7.2: active at i64 | its pending entries: ids
+//! node count, for each: master ID, as a 16-byte big-endian string | listpack, as a string
+//! length | last ID | since Redis 7: first ID | max deleted ID | entries added
+//! group count, for each: name | last ID | since Redis 7: entries read
+//!     PEL size, for each: ID, 16 bytes, big-endian | delivery time i64 | delivery count
+//!     consumer count, for each: name | seen time i64 | since 7.2: active time i64 | PEL IDs
 //!
-//! listpack: entries | deleted ones | fields | their names | 0, then for each entry, deleted or not:
-//!     flags | id less the first: both parts
-//!     | fields | names and values in turn, or with the flag 2 the values of the names above
-//!     | how many of these there are
+//! listpack: live count | deleted count | field count | field names | 0, then for each entry:
+//!     flags | ID minus the master ID: ms and seq
+//!     | field count | names and values, or with flag 2 only the values of the master fields
+//!     | number of preceding listpack items in this entry
 //! ```
 //!
-//! Where nothing else is said a number is a length as elsewhere, and times are little-endian.
+//! Unless noted otherwise, numbers use the RDB length encoding and times are little-endian.
 
 use std::collections::BTreeMap;
 
@@ -25,63 +25,63 @@ use super::{
     Each, Entry, Part, Refused, Source, Target, array, listpack, read_length, read_string, write,
 };
 
-/// The kind of Redis 5.
+/// Stream RDB type of Redis 5.
 const FIRST: u8 = 15;
-/// The kind of Redis 7.2.
+/// Stream RDB type of Redis 7.2.
 const WITH_ACTIVITY: u8 = 21;
-/// The flag of an entry that is not there any more.
+/// Entry flag: deleted.
 const DELETED: i64 = 1;
-/// The flag of an entry that has the fields of its node.
+/// Entry flag: same fields as the node's master entry.
 const SAME_FIELDS: i64 = 2;
 const ID_BYTES: usize = 16;
-/// As many entries as Redis puts into a node, by its defaults.
+/// Redis's default `stream-node-max-entries`.
 pub(crate) const NODE_ENTRIES: u8 = 100;
-/// As many bytes.
+/// Redis's default `stream-node-max-bytes`.
 const NODE_BYTES: usize = 4096;
 
-/// The id of an entry: a time, and a number among those of that time.
+/// A stream entry ID: milliseconds and sequence number.
 pub type EntryId = (u64, u64);
 
-/// A part of a stream: its entries by id, then what is known of the whole, then each group, with each of
-/// its consumers and what is pending for that.
+/// One decoded part of a stream. The order is: entries by ID, the metadata, then each group
+/// followed by its consumers, each followed by its pending entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamPart<'p> {
-    /// An entry, with its fields and their values in turn.
+    /// An entry, with alternating fields and values.
     Entry(EntryId, &'p [&'p [u8]]),
-    /// What is known of the whole.
+    /// Stream metadata.
     Totals {
-        /// The greatest id there ever was.
+        /// The last generated ID.
         last: EntryId,
-        /// Entries that were ever added.
+        /// Total number of entries ever added.
         added: u64,
-        /// The greatest id that was deleted by itself.
+        /// The greatest ID deleted individually, rather than by trimming.
         deleted: EntryId,
     },
-    /// A group.
+    /// A consumer group.
     Group {
-        /// Its name.
+        /// The group name.
         name: &'p [u8],
         /// The last id that was delivered.
         last: EntryId,
         /// How many entries it has read.
         read: EntriesRead,
     },
-    /// A consumer of the group before it.
+    /// A consumer of the preceding group.
     Consumer {
-        /// Its name.
+        /// The consumer name.
         name: &'p [u8],
-        /// When it last asked for something.
+        /// Time of the last attempted interaction.
         seen_ms: u64,
-        /// When it last got something.
+        /// Time of the last successful interaction.
         active_ms: Option<u64>,
     },
-    /// What was delivered to the consumer before it, and is not acknowledged.
+    /// A pending entry of the preceding consumer.
     Pending {
-        /// The entry, which may be deleted.
+        /// The entry's ID. The entry may have been deleted.
         id: EntryId,
-        /// When that was.
+        /// Time of the last delivery.
         delivered_ms: u64,
-        /// How often.
+        /// Delivery count.
         deliveries: u64,
     },
 }
@@ -89,13 +89,13 @@ pub enum StreamPart<'p> {
 /// How many entries a group has read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntriesRead {
-    /// So many; `None`: that cannot be told any more.
+    /// The stored count, or `None` if it can no longer be determined.
     Known(Option<u64>),
-    /// Redis did not count them yet: it follows from the id, if anything does.
+    /// Not stored before Redis 7. Derived from the last delivered ID where possible.
     Untold,
 }
 
-/// Reads a stream of one of the three kinds.
+/// Decodes a stream of RDB type 15, 19 or 21.
 pub(super) fn read<E: From<Refused>>(
     kind: u8,
     source: &mut impl Source,
@@ -161,7 +161,7 @@ fn read_group<E: From<Refused>>(
             each(Part::Stream(StreamPart::Pending { id, delivered_ms, deliveries }))?;
         }
     }
-    // What is pending is so for somebody.
+    // Every pending entry must belong to a consumer.
     if pending.is_empty() { Ok(()) } else { Err(Refused::Malformed.into()) }
 }
 
@@ -207,7 +207,7 @@ fn read_node<E: From<Refused>>(
             each(id, &strings)?;
         }
     }
-    // That there is nothing behind them the listpack itself sees to, too.
+    // The final `next` also makes the listpack iterator validate its end.
     if seen == there && entries.next().is_none() { Ok(()) } else { Err(Refused::Malformed.into()) }
 }
 
@@ -228,7 +228,7 @@ fn read_id(source: &mut impl Source) -> Result<EntryId, Refused> {
     Ok((read_length(source)?, read_length(source)?))
 }
 
-/// A time in milliseconds; `None`: never.
+/// Reads a time in milliseconds. `None` means never.
 fn read_time(source: &mut impl Source) -> Result<Option<u64>, Refused> {
     match i64::from_le_bytes(array(&mut bytes(source, 8)?)?) {
         -1 => Ok(None),
@@ -236,7 +236,7 @@ fn read_time(source: &mut impl Source) -> Result<Option<u64>, Refused> {
     }
 }
 
-/// The entries of a stream, being written: as many to a node as Redis has by its defaults.
+/// Encodes stream entries into listpack nodes of Redis's default size.
 pub struct Nodes {
     form: BackLength,
     is_ambiguous: bool,
@@ -246,7 +246,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Without entries.
+    /// Creates an empty writer.
     #[must_use]
     pub fn new(target: Target) -> Nodes {
         let form = if target == Target::Older { BackLength::Wide } else { BackLength::Narrow };
@@ -259,7 +259,7 @@ impl Nodes {
         self.is_ambiguous
     }
 
-    /// Adds an entry, with its fields and their values in turn.
+    /// Adds an entry with alternating fields and values.
     pub fn push(&mut self, id: EntryId, strings: &[&[u8]]) {
         if self.open.as_ref().is_some_and(Node::is_full) {
             self.close();
@@ -276,7 +276,7 @@ impl Nodes {
         self.count += 1;
     }
 
-    /// How many nodes there are, and they.
+    /// Returns the encoded node count followed by the nodes.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         self.close();
@@ -295,11 +295,11 @@ struct Node {
 }
 
 impl Node {
-    /// One that begins with such an entry, whose fields the others probably have too.
+    /// Creates a node whose master fields are those of the given entry.
     fn new(first: EntryId, strings: &[&[u8]], form: BackLength) -> Node {
         let names: Vec<Vec<u8>> = strings.iter().step_by(2).map(|name| name.to_vec()).collect();
         let mut pack = listpack::Builder::new(form);
-        // How many entries there are is known at the end; none is deleted.
+        // `finish` fills in the live count. The deleted count stays 0.
         [0, 0, names.len() as i64].into_iter().for_each(|number| pack.push_number(number));
         names.iter().for_each(|name| pack.push(name));
         pack.push_number(0);
@@ -334,7 +334,7 @@ impl Node {
     }
 }
 
-/// What stands for an id where it is no two lengths.
+/// Encodes an ID as 16 big-endian bytes.
 #[must_use]
 pub fn raw_bytes((ms, seq): EntryId) -> [u8; ID_BYTES] {
     (u128::from(ms) << 64 | u128::from(seq)).to_be_bytes()

@@ -1,13 +1,13 @@
-//! Lengths and strings.
+//! Decoding of RDB lengths and strings.
 
 use cairn_protocol::number::IntText;
 
 use super::{Refused, STRING_BYTES_MAX, Source, array, lzf};
 
-/// What stands where a length may stand.
+/// A decoded length prefix.
 enum Length {
     Plain(u64),
-    /// What follows is a string in another form.
+    /// An integer-encoded or compressed string follows.
     Special(u8),
 }
 
@@ -24,10 +24,10 @@ fn length_or_special(source: &mut impl Source) -> Result<Length, Refused> {
     })
 }
 
-/// A length, or how many of something follow.
+/// Reads a length or count.
 ///
 /// # Errors
-/// [`Refused::Malformed`] when there is none.
+/// [`Refused::Malformed`] if the input is not a valid length.
 pub fn read_length(source: &mut impl Source) -> Result<u64, Refused> {
     match length_or_special(source)? {
         Length::Plain(length) => Ok(length),
@@ -35,10 +35,11 @@ pub fn read_length(source: &mut impl Source) -> Result<u64, Refused> {
     }
 }
 
-/// A string: from where it stands, or from `scratch` if it was packed or a number.
+/// Reads a string. The result borrows from `source`, or from `scratch` if the string was compressed
+/// or integer-encoded.
 ///
 /// # Errors
-/// [`Refused::Malformed`] when there is none, or one of more than 512 MiB.
+/// [`Refused::Malformed`] if the string is invalid or larger than 512 MiB.
 pub fn read_string<'s>(
     source: &'s mut impl Source,
     scratch: &'s mut Vec<u8>,
@@ -71,10 +72,10 @@ pub(super) fn byte(source: &mut impl Source) -> Result<u8, Refused> {
     Ok(bytes(source, 1)?[0])
 }
 
-/// Goes past a string.
+/// Skips a string.
 ///
 /// # Errors
-/// As [`read_string`].
+/// See [`read_string`].
 pub(super) fn skip_string(source: &mut impl Source) -> Result<(), Refused> {
     let len = match length_or_special(source)? {
         Length::Plain(len) => len,

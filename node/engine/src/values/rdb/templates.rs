@@ -1,13 +1,13 @@
-//! Hashes that share the names of their fields, as Redis writes them since 8.10. They become plain hashes here.
+//! Converts hashes with shared field names (templates, Redis 8.10 and later) to plain hashes.
 //!
 //! ```text
-//! in a file, before its keys: number of the template | how many names | each name
-//! 29: names | listpack         30: listpack                           listpack: the template's number, each value
-//! 31: names | each value       32: number of the template | each value
-//! names: 0, a listpack of them | 1, how many, each name
+//! in a file, before the keys: template ID | name count | names
+//! 29: names | listpack         30: listpack                  listpack: template ID, values
+//! 31: names | values           32: template ID | values
+//! names: 0, a listpack | 1, count, each name
 //! ```
 //!
-//! Payloads have 29 and 31, which need no template. Files have 30 and 32.
+//! Payloads use the self-contained types 29 and 31. Files use 30 and 32.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +20,12 @@ const PACKED_BY_NUMBER: u8 = 30;
 const PLAIN: u8 = 31;
 const PLAIN_BY_NUMBER: u8 = 32;
 
-/// Whether values of a kind are such hashes.
+/// Whether `kind` is the RDB type of a template hash.
 pub(super) fn is_kind(kind: u8) -> bool {
     (PACKED..=PLAIN_BY_NUMBER).contains(&kind)
 }
 
-/// Strings, one behind the other.
+/// A list of strings in one buffer.
 #[derive(Default)]
 struct Strings {
     bytes: Vec<u8>,
@@ -33,14 +33,14 @@ struct Strings {
 }
 
 impl Strings {
-    /// So many strings, each for itself.
+    /// Reads `count` RDB strings.
     fn read(source: &mut impl Source, count: u64) -> Result<Strings, Refused> {
         let (mut strings, mut scratch) = (Strings::default(), Vec::new());
         (0..count).try_for_each(|_| strings.push(read_string(source, &mut scratch)?))?;
         Ok(strings)
     }
 
-    /// Those of a listpack.
+    /// Reads the entries of a listpack.
     fn read_packed(source: &mut impl Source) -> Result<Strings, Refused> {
         let (mut strings, mut scratch) = (Strings::default(), Vec::new());
         let packed = read_string(source, &mut scratch)?;
@@ -51,7 +51,8 @@ impl Strings {
         Ok(strings)
     }
 
-    /// Strings may unpack to many times their length: more than any payload could hold is refused.
+    /// Appends a string. Decompression can expand the input greatly, so the total is limited to the
+    /// maximum payload size.
     fn push(&mut self, string: &[u8]) -> Result<(), Refused> {
         let end = self.bytes.len() + string.len();
         if end as u64 > STRING_BYTES_MAX {
@@ -72,7 +73,7 @@ impl Strings {
     }
 }
 
-/// The names of fields that a file has defined so far, by the number of their template.
+/// Field names of the templates that a file has defined so far, by template ID.
 #[derive(Default)]
 pub(super) struct Templates(BTreeMap<u64, Strings>);
 
@@ -84,7 +85,7 @@ impl Templates {
         Ok(())
     }
 
-    /// Reads a hash of such a kind; returns the kind and the bytes of a plain one.
+    /// Reads a template hash and returns it as a plain hash, including the type byte.
     pub(super) fn read_hash(&self, kind: u8, source: &mut impl Source) -> Result<Vec<u8>, Refused> {
         let named = |number: Option<u64>| {
             number.and_then(|number| self.0.get(&number)).ok_or(Refused::Malformed)

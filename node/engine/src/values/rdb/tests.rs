@@ -1,9 +1,9 @@
-//! Payloads of Redis, and what damage makes of them.
+//! Tests with valid and corrupted Redis payloads.
 
 use super::*;
 use crate::base::seed::Draws;
 
-/// DUMP of redis-server 7.0.15, and by hand what older ones wrote, each with the value in it.
+/// Payloads and their expected values: DUMP output of Redis 7.0.15, and hand-written older formats.
 pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[
     (b"\x00\x05hello\x0a\x00cr\xdfve4 \x0a", "hello"),
     (b"\x00\xc2\x90\xee\xfe\xff\x0a\x00(u\xde{\x13\xeb(\x00", "-70000"),
@@ -74,14 +74,14 @@ pub(crate) const PAYLOADS: &[(&[u8], &str)] = &[
     ),
 ];
 
-/// Contents without a footer: kinds that only older versions write, or only newer ones.
+/// Payloads without a footer, for RDB types that only older or newer versions write.
 pub(crate) const CONTENTS: &[(&[u8], &str)] = &[
     (b"\x01\x02\x01a\xc0\x05", "[a] [5]"),
     (b"\x03\x03\x01a\x031.5\x01b\xfe\x01c\xff", "a:1.5 b:inf c:-inf"),
     (b"\x09\x0c\x01\x01a\x03\x01bcd~\x01x\xff", ""),
     (b"\x09\x0b\x01\x01a\x03\x01bcd~\xff", ""),
     (b"\x09\x0a\x01\x01a\x03\x01bcd~\xff", "a=bcd"),
-    // Ziplists: a set of pairs, with all forms of numbers, and in a quicklist.
+    // Ziplists: pairs, all integer encodings, and inside a quicklist.
     (b"\x0d\x11\x11\x00\x00\x00\x0d\x00\x00\x00\x02\x00\x00\x01f\x03\xf2\xff\x00", ""),
     (b"\x0d\x10\x10\x00\x00\x00\x0d\x00\x00\x00\x02\x00\x00\x01f\x03\xf2\xff", "f=1"),
     (b"\x0c\x12\x12\x00\x00\x00\x0d\x00\x00\x00\x02\x00\x00\x01m\x03\x022.\xff", "m:2"),
@@ -94,8 +94,8 @@ pub(crate) const CONTENTS: &[(&[u8], &str)] = &[
     (b"\x14\x0d\x0d\x00\x00\x00\x02\x00\x81a\x02\x81b\x02\xff", "{a} {b}"),
     // A plain node, and an empty one beside it.
     (b"\x12\x02\x02\x07\x07\x00\x00\x00\x00\x00\xff\x01\x03abc", "[abc]"),
-    // Streams of Redis 5 and 7.2; what is pending for nobody, for somebody alone, twice; cut short; with other
-    // numbers of entries; with a last id before the last; without entries.
+    // Streams: Redis 5 and 7.2; a pending entry without a consumer, missing from the group's PEL,
+    // or duplicated; truncated; wrong length; last ID too small; empty.
     (
         b"\x0f\x01\x10\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x1d\
          \x1d\x00\x00\x00\x0a\x00\x01\x01\x00\x01\x01\x01\x81f\x02\x00\x01\x02\x01\x00\x01\
@@ -174,11 +174,12 @@ pub(crate) const CONTENTS: &[(&[u8], &str)] = &[
           \xed\x02\xff",
         "f=v g=w@1005",
     ),
-    // No clock gets there.
+    // Expiry time out of range.
     (b"\x16\x01\x81\x00\x01\x00\x00\x00\x00\x00\x00\x01f\x01v", ""),
 ];
 
-/// `id:[fields]`, `@group(last read)`, `@@consumer(whether it got anything)`, `idxdeliveries`.
+/// Formats a part as `id:[fields]`, `@group(last read)`, `@@consumer(was active)` or
+/// `idxdeliveries`.
 fn shown_of_stream(part: StreamPart<'_>) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let id = |(ms, seq): EntryId| format!("{ms}-{seq}");
@@ -262,7 +263,7 @@ fn what_is_not_known_says_so() {
     assert_eq!(payload::open(&payload::seal(b"\x00\x01a".to_vec(), 12)), None);
 }
 
-/// Each claims more than there is, or makes no sense.
+/// Each input declares more data than it has, or is otherwise malformed.
 #[test]
 fn nothing_is_made_room_for_that_is_only_claimed() {
     let rows: &[&[u8]] = &[
@@ -297,7 +298,7 @@ fn nothing_is_made_room_for_that_is_only_claimed() {
     }
 }
 
-/// Changes some bytes, or takes some out, or puts some in.
+/// Randomly changes, removes or inserts a few bytes.
 pub(crate) fn mutated(draws: &mut Draws, content: &[u8]) -> Vec<u8> {
     let mut content = content.to_vec();
     for _ in 0..=draws.below(3) {

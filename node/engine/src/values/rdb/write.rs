@@ -1,30 +1,30 @@
-//! The forms in which values are written: a kind, and strings one after the other.
+//! RDB encoding of values: a type byte followed by a sequence of strings.
 //!
-//! - a string: itself, or [`integer`]
-//! - a list, a set: how many elements, each a string
-//! - a hash: how many fields, each a string with its value behind it
-//! - a sorted set: how many members, each a string with its score behind it, a little-endian double
-//! - a stream: as [`stream`](super::stream) says, which alone lies in pieces as Redis keeps them
+//! - string: the string, or an [`integer`]
+//! - list, set: a count, then each element
+//! - hash: a count, then each field and its value
+//! - sorted set: a count, then each member and its score as a little-endian double
+//! - stream: see [`stream`](super::stream); the only type written as listpacks
 //!
-//! A string is its [`length`] and its bytes. Redis reads these forms whatever its own settings are, and
-//! makes of them what it keeps.
+//! A string is its [`length`] followed by its bytes. Redis loads these formats regardless of its
+//! configuration and converts them to its own encodings.
 
 use cairn_protocol::number::parse_i64;
 
-/// The kind of a string.
+/// RDB type of a string.
 pub const STRING: u8 = 0;
-/// The kind of a list.
+/// RDB type of a list.
 pub const LIST: u8 = 1;
-/// The kind of a set.
+/// RDB type of a set.
 pub const SET: u8 = 2;
-/// The kind of a hash.
+/// RDB type of a hash.
 pub const HASH: u8 = 4;
-/// The kind of a sorted set.
+/// RDB type of a sorted set.
 pub const ZSET: u8 = 5;
-/// The kind of a stream, as Redis 7.0 has it.
+/// RDB type of a stream in Redis 7.0.
 pub const STREAM: u8 = 19;
 
-/// A few bytes.
+/// An encoded length or integer of up to 9 bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Short {
     bytes: [u8; 9],
@@ -38,14 +38,14 @@ impl Short {
         Short { bytes, len: 1 + rest.len() as u8 }
     }
 
-    /// Them.
+    /// Returns the encoded bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len.into()]
     }
 }
 
-/// A length, or how many of something follow.
+/// Encodes a length or count.
 #[must_use]
 pub fn length(len: u64) -> Short {
     match len {
@@ -56,7 +56,7 @@ pub fn length(len: u64) -> Short {
     }
 }
 
-/// A whole string that is the text of a short integer.
+/// Returns the integer encoding of `text`, if it is an integer that fits in 32 bits.
 #[must_use]
 pub fn integer(text: &[u8]) -> Option<Short> {
     let value = parse_i64(text)?;

@@ -1,10 +1,10 @@
-//! Small collections before Redis 7.
+//! Ziplists: the encoding of small collections before Redis 7.
 //!
 //! ```text
-//! length of all u32 | where the last entry begins u32 | count u16 (65535: not known) | entries | 0xff
-//! entry: length of the one before it: u8 under 254, or 254 and u32 | its head, text or number
-//! head:  00 + 6 bits, 01 + 14 bits, 0x80 + u32, these big-endian: text of that length
-//!        0xc0 i16 | 0xd0 i32 | 0xe0 i64 | 0xf0 i24 | 0xfe i8 | 0xf1 to 0xfd: 0 to 12
+//! total length u32 | offset of the last entry u32 | count u16 (65535: unknown) | entries | 0xff
+//! entry:  previous entry's length: u8 under 254, or 254 and u32 | header | string or integer
+//! header: 00 + 6 bits, 01 + 14 bits, 0x80 + u32, all big-endian: a string of that length
+//!         0xc0 i16 | 0xd0 i32 | 0xe0 i64 | 0xf0 i24 | 0xfe i8 | 0xf1 to 0xfd: 0 to 12
 //! ```
 
 use super::{Entry, Refused, array, i24, split};
@@ -14,7 +14,8 @@ const END: u8 = 0xff;
 const LONG: u8 = 254;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 
-/// The entries of a ziplist that is all of `bytes`. The last item is an error if they do not add up.
+/// Iterates over the ziplist that fills `bytes`. The last item is an error if the entries do not
+/// match the header.
 pub(super) fn entries(
     bytes: &[u8],
 ) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {
@@ -25,7 +26,7 @@ pub(super) fn entries(
     if len as usize != bytes.len() || bytes.len() <= HEADER_BYTES {
         return Err(Refused::Malformed);
     }
-    // Where the entry before the next one begins.
+    // `before` is the offset of the previous entry.
     let (mut before, mut seen, mut ended) = (HEADER_BYTES, 0u64, false);
     Ok(std::iter::from_fn(move || {
         if ended {
@@ -45,7 +46,7 @@ pub(super) fn entries(
     }))
 }
 
-/// The entry that follows one of `len_before` bytes.
+/// Reads an entry. `len_before` is the length of the previous one.
 fn entry<'b>(len_before: usize, rest: &mut &'b [u8]) -> Result<Entry<'b>, Refused> {
     let told = match array(rest)? {
         [LONG] => u32::from_le_bytes(array(rest)?) as usize,

@@ -1,9 +1,9 @@
-//! Small hashes before Redis 2.6.
+//! Zipmaps: the encoding of small hashes before Redis 2.6.
 //!
 //! ```text
-//! count u8 (254 and more: not known) | fields and values in turn | 0xff
-//! field: its length, text            length: u8 under 254, or 254 and u32, little-endian
-//! value: its length, unused bytes behind it u8, text, those bytes
+//! count u8 (254 or more: unknown) | alternating fields and values | 0xff
+//! field: length, bytes               length: u8 under 254, or 254 and u32, little-endian
+//! value: length, padding length u8, bytes, padding
 //! ```
 
 use super::{Entry, Refused, array, split};
@@ -11,7 +11,7 @@ use super::{Entry, Refused, array, split};
 const END: u8 = 0xff;
 const LONG: u8 = 254;
 
-/// The fields and values of a zipmap that is all of `bytes`.
+/// Iterates over the fields and values of the zipmap that fills `bytes`.
 pub(super) fn entries(
     bytes: &[u8],
 ) -> Result<impl Iterator<Item = Result<Entry<'_>, Refused>>, Refused> {

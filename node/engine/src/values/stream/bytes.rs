@@ -1,7 +1,7 @@
-//! Numbers and strings as streams keep them.
+//! Integer and string encodings for streams.
 
-/// Writes a number so that bytes stand in the order of numbers: how many bytes it has, and these from
-/// the highest on.
+/// Appends an order-preserving encoding of `number`: a length byte, then the significant bytes,
+/// big-endian.
 pub(super) fn push_ordered(out: &mut Vec<u8>, number: u64) {
     let skipped = number.leading_zeros() as usize / 8;
     out.push((8 - skipped) as u8);
@@ -17,7 +17,7 @@ pub(super) fn take_ordered(bytes: &mut &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(word))
 }
 
-/// Writes a number in as few bytes as it needs, seven bits in each, the lowest first.
+/// Appends an LEB128 varint.
 #[inline]
 pub(crate) fn push_number(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
@@ -41,7 +41,7 @@ pub(crate) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Numbers in turn.
+/// Encodes a sequence of varints.
 pub(super) fn written(numbers: &[u64]) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
     numbers.iter().for_each(|number| push_number(&mut out, *number));

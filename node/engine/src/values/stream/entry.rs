@@ -1,4 +1,4 @@
-//! An entry: its id, how many fields it has, and these with their values in turn.
+//! Stream entry encoding: the ID, the field count, then alternating fields and values.
 
 use std::borrow::Cow;
 
@@ -8,10 +8,10 @@ use cairn_store::{StoreError, Value};
 use super::bytes::{number_len, push_number, push_string, take_number, take_string};
 use super::id::StreamId;
 
-/// Bytes that an id takes at most.
+/// Maximum size of an encoded ID.
 const ID_BYTES_MAX: u64 = 18;
 
-/// An entry as it is kept. `strings` are fields and values in turn.
+/// Encodes an entry. `strings` alternates fields and values.
 pub(crate) fn encode<'s>(id: StreamId, strings: impl Iterator<Item = &'s [u8]> + Clone) -> Vec<u8> {
     let (count, bytes) = strings.clone().fold((0, 0), |(n, sum), s| (n + 1, sum + s.len() + 5));
     let mut out = Vec::with_capacity(ID_BYTES_MAX as usize + 5 + bytes);
@@ -21,7 +21,7 @@ pub(crate) fn encode<'s>(id: StreamId, strings: impl Iterator<Item = &'s [u8]> +
     out
 }
 
-/// Bytes of an entry with strings of these lengths, at most.
+/// Returns the maximum encoded size of an entry with strings of these lengths.
 pub(crate) fn bytes_at_most(lengths: impl Iterator<Item = u64>) -> u64 {
     lengths.fold(ID_BYTES_MAX + 5, |sum, len| {
         sum.saturating_add(len).saturating_add(number_len(len) as u64)
@@ -32,12 +32,12 @@ fn damaged() -> StoreError {
     StoreError::corrupt("an entry of a stream that does not add up", 0)
 }
 
-/// The id of an entry, of which the first bytes are enough.
+/// Decodes the ID from the first bytes of an entry.
 pub(crate) fn id_of(mut head: &[u8]) -> cairn_store::Result<StreamId> {
     StreamId::take_from(&mut head).ok_or_else(damaged)
 }
 
-/// Fields and values in turn.
+/// Iterator over an entry's alternating fields and values.
 pub(crate) struct Strings<'e> {
     rest: &'e [u8],
     left: usize,
@@ -56,12 +56,12 @@ impl<'e> Iterator for Strings<'e> {
     }
 }
 
-/// The id of an entry, and what is in it.
+/// Decodes an entry into its ID and its fields and values.
 pub(crate) fn open(mut entry: &[u8]) -> cairn_store::Result<(StreamId, Strings<'_>)> {
     let id = StreamId::take_from(&mut entry).ok_or_else(damaged)?;
     let strings =
         take_number(&mut entry).and_then(|fields| usize::try_from(fields).ok()?.checked_mul(2));
-    // Each has a length at the least.
+    // Each string takes at least one length byte.
     let left = strings.filter(|strings| *strings <= entry.len()).ok_or_else(damaged)?;
     Ok((id, Strings { rest: entry, left }))
 }
@@ -73,12 +73,12 @@ pub(crate) fn bytes(entry: Value<'_>) -> cairn_store::Result<Cow<'_, [u8]>> {
         .map_or_else(|| entry.to_vec().map(Cow::Owned), |bytes| Ok(Cow::Borrowed(bytes)))
 }
 
-/// Answers with an entry: its id, and an array of fields and values.
+/// Writes an entry as a reply: its ID and an array of fields and values.
 pub(crate) fn reply(entry: Value<'_>, w: &mut Writer<'_>) -> cairn_store::Result<()> {
     reply_with(entry, &[], w)
 }
 
-/// The same with numbers behind it.
+/// Like [`reply`], with `numbers` appended.
 pub(crate) fn reply_with(
     entry: Value<'_>,
     numbers: &[i64],

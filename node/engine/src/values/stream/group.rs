@@ -1,17 +1,17 @@
-//! What is known beside a stream's entries, as elements under names.
+//! Consumer group state, stored as named elements of the stream.
 //!
 //! ```text
-//! 1, group's name                                   a group
-//! 2, group's number, 1, consumer's name             a consumer of it
-//! 2, group's number, 2, id                          an entry that is pending
-//! 2, group's number, 3, consumer's number, id       the same, of one consumer: nothing
-//! 2, group's number, 4, consumer's number           the consumer's name
+//! 1, group name                                 the group
+//! 2, group number, 1, consumer name             a consumer
+//! 2, group number, 2, ID                        an entry in the group's PEL
+//! 2, group number, 3, consumer number, ID       an entry in a consumer's PEL (empty value)
+//! 2, group number, 4, consumer number           the consumer's name
 //! ```
 //!
-//! What a consumer has given back is pending for [`NOBODY`], a number that no consumer gets.
+//! NACKed entries belong to the reserved consumer number [`NOBODY`].
 //!
-//! Numbers and ids are written so that names stand in their order. So all of a group stands together,
-//! its consumers stand by name, and what is pending, of the group or of one consumer, by id.
+//! Numbers and IDs use an order-preserving encoding, so a group's elements are contiguous,
+//! consumers sort by name, and pending entry lists (PELs) sort by ID.
 
 use cairn_store::{StoreError, Tree};
 
@@ -25,13 +25,13 @@ const PENDING: u8 = 2;
 const OF_CONSUMER: u8 = 3;
 const NAMES: u8 = 4;
 
-/// Stands for the consumer of what was given back.
+/// Reserved consumer number for NACKed entries.
 pub(crate) const NOBODY: u64 = u64::MAX;
 
-/// Bytes of the longest name that holds no name of a group's or a consumer's, and of what lies under it.
+/// Maximum size of an element's name and value, excluding group and consumer names.
 pub(crate) const ELEMENT_BYTES_MAX: u64 = 2 + 9 + 9 + 18 + 40;
 
-/// A group.
+/// A consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) number: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Group {
     /// The number that the next consumer gets.
     pub(crate) next_consumer: u64,
     pub(crate) pending: u64,
-    /// How much of that was given back, and is pending for [`NOBODY`].
+    /// Number of pending entries that were NACKed and belong to [`NOBODY`].
     pub(crate) returned: u64,
 }
 
@@ -51,9 +51,9 @@ pub(crate) struct Group {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Consumer {
     pub(crate) number: u64,
-    /// When it last asked for something.
+    /// Time of the last attempted interaction.
     pub(crate) seen_ms: u64,
-    /// When it last got something.
+    /// Time of the last successful interaction.
     pub(crate) active_ms: Option<u64>,
     pub(crate) pending: u64,
 }
@@ -64,18 +64,18 @@ pub(crate) struct Pending {
     /// The consumer's number.
     pub(crate) consumer: u64,
     pub(crate) delivered_ms: u64,
-    /// How often.
+    /// Delivery count.
     pub(crate) deliveries: u64,
 }
 
-/// What a walk does with an element; `false` ends it.
+/// Iteration callback. Returning `false` stops the iteration.
 pub(crate) type Visit<'v, T> = dyn FnMut(T) -> cairn_store::Result<bool> + 'v;
 
 fn damaged() -> StoreError {
     StoreError::corrupt("a group of a stream that does not add up", 0)
 }
 
-/// A name with a number and a part of a group's.
+/// Returns the name prefix of one section of a group's elements.
 fn within(group: u64, part: u8) -> Vec<u8> {
     let mut name = Vec::with_capacity(40);
     name.push(MEMBERS);
@@ -84,12 +84,12 @@ fn within(group: u64, part: u8) -> Vec<u8> {
     name
 }
 
-/// The name of a group.
+/// Returns the element name of a group.
 pub(crate) fn group_name(name: &[u8]) -> Vec<u8> {
     [&[GROUPS], name].concat()
 }
 
-/// All that stands under a group's number: from the first name to the second.
+/// Returns the name range of all elements under a group's number.
 pub(crate) fn all_within(group: u64) -> [Vec<u8>; 2] {
     [within(group, 0), within(group, u8::MAX)]
 }
@@ -113,7 +113,7 @@ pub(crate) fn of_consumer_name(group: u64, consumer: u64, id: StreamId) -> Vec<u
     out
 }
 
-/// All that is pending for a consumer: from the first name to the second.
+/// Returns the name range of a consumer's PEL.
 pub(crate) fn all_of_consumer(group: u64, consumer: u64) -> [Vec<u8>; 2] {
     let first = of_consumer_name(group, consumer, StreamId::MIN);
     let mut behind = of_consumer_name(group, consumer, StreamId::MAX);
@@ -131,7 +131,7 @@ fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
     take_numbers(bytes).ok_or_else(damaged)
 }
 
-/// A number that may be missing, as another: those that are written so are below the highest.
+/// Encodes `None` as 0 and `Some(n)` as `n + 1`. `n` must be below `u64::MAX`.
 fn or_zero(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number.saturating_add(1))
 }
@@ -143,7 +143,7 @@ impl Group {
         let read = or_zero(entries_read);
         let numbers =
             [number, last.ms, last.seq, read, consumers, next_consumer, pending, returned];
-        // Builds that know nothing of the last one write none.
+        // Omit `returned` if it is 0, to match builds that lack this field.
         written(&numbers[..numbers.len() - usize::from(returned == 0)])
     }
 
@@ -179,7 +179,7 @@ impl Pending {
     }
 }
 
-/// The groups of a stream, to read.
+/// A read-only view of a stream's consumer groups.
 #[derive(Clone, Copy)]
 pub(crate) struct Groups<'a>(pub(crate) Tree<'a>);
 
@@ -208,8 +208,8 @@ impl<'a> Groups<'a> {
         self.0.named(&number_name(group, consumer))?.ok_or_else(damaged)
     }
 
-    /// Shows `visit` what stands under names that begin with `prefix`, from `from` on: the rest of each
-    /// name, and the value.
+    /// Calls `visit` with the name suffix and value of each element under `prefix`, starting at
+    /// `from`.
     fn walk(
         &self,
         prefix: &[u8],
@@ -222,7 +222,7 @@ impl<'a> Groups<'a> {
         })
     }
 
-    /// Shows `visit` the groups by name.
+    /// Calls `visit` for each group, in name order.
     pub(crate) fn each_group(
         &self,
         visit: &mut Visit<'_, (&'a [u8], Group)>,
@@ -230,7 +230,7 @@ impl<'a> Groups<'a> {
         self.walk(&[GROUPS], &[GROUPS], &mut |name, value| visit((name, Group::decode(value)?)))
     }
 
-    /// Shows `visit` the consumers of a group by name.
+    /// Calls `visit` for each consumer of a group, in name order.
     pub(crate) fn each_consumer(
         &self,
         group: u64,
@@ -240,7 +240,7 @@ impl<'a> Groups<'a> {
         self.walk(&prefix, &prefix, &mut |name, value| visit((name, Consumer::decode(value)?)))
     }
 
-    /// Shows `visit` what is pending for a group, from an id on.
+    /// Calls `visit` for each entry in a group's PEL, starting at `from`.
     pub(crate) fn each_pending(
         &self,
         group: u64,
@@ -253,7 +253,7 @@ impl<'a> Groups<'a> {
         })
     }
 
-    /// Shows `visit` the ids of what is pending for a consumer, from an id on.
+    /// Calls `visit` for each ID in a consumer's PEL, starting at `from`.
     pub(crate) fn each_of_consumer(
         &self,
         group: u64,

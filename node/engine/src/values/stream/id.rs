@@ -1,4 +1,4 @@
-//! Ids of entries: a time in milliseconds, and a number among the entries of that time.
+//! Stream entry IDs: a time in milliseconds and a sequence number.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::{IntText, MAX_INT_TEXT};
@@ -6,7 +6,7 @@ use cairn_protocol::resp::Writer;
 
 use super::bytes::{push_ordered, take_ordered};
 
-/// Bytes of a text beyond which it is no id, whatever it says.
+/// Maximum length of an ID in text form.
 const TEXT_BYTES_MAX: usize = 127;
 
 /// The id of an entry.
@@ -16,16 +16,16 @@ pub(crate) struct StreamId {
     pub(crate) seq: u64,
 }
 
-/// What a command says of an id.
+/// An ID argument of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// All of it.
+    /// An explicit ID.
     Id(StreamId),
-    /// `ms-*`: the next one of that time.
+    /// `ms-*`: the next sequence number for that time.
     Next(u64),
 }
 
-/// What is no id.
+/// The error for a malformed ID.
 pub(crate) const INVALID: WireError =
     WireError::Static("ERR Invalid stream ID specified as stream command argument");
 
@@ -33,7 +33,7 @@ impl StreamId {
     pub(crate) const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     pub(crate) const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    /// The one after it; `None` behind the last.
+    /// Returns the next ID, or `None` on overflow.
     pub(crate) fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
@@ -41,7 +41,7 @@ impl StreamId {
         }
     }
 
-    /// The one before it; `None` before the first.
+    /// Returns the previous ID, or `None` on underflow.
     pub(crate) fn before(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
@@ -49,7 +49,7 @@ impl StreamId {
         }
     }
 
-    /// Reads an id; one that has no second part gets `missing`.
+    /// Parses an ID. The sequence number defaults to `missing`.
     pub(crate) fn parse(text: &[u8], missing: u64) -> Result<StreamId, WireError> {
         match Asked::parse(text, missing)? {
             Asked::Id(id) => Ok(id),
@@ -57,7 +57,7 @@ impl StreamId {
         }
     }
 
-    /// As [`parse`](Self::parse), where `-` and `+` may stand for the first and the last.
+    /// Like [`parse`](Self::parse), but also accepts `-` and `+` for the minimum and maximum.
     pub(crate) fn parse_any(text: &[u8], missing: u64) -> Result<StreamId, WireError> {
         match text {
             b"-" => Ok(StreamId::MIN),
@@ -66,7 +66,7 @@ impl StreamId {
         }
     }
 
-    /// Answers with it.
+    /// Writes the ID as a bulk string.
     pub(crate) fn reply(self, w: &mut Writer<'_>) {
         let (ms, seq) = (IntText::unsigned(self.ms), IntText::unsigned(self.seq));
         let mut text = [0; 2 * MAX_INT_TEXT + 1];
@@ -78,25 +78,25 @@ impl StreamId {
         w.bulk(&text[..len]);
     }
 
-    /// Writes it so that bytes stand in the order of ids.
+    /// Appends an order-preserving encoding.
     pub(super) fn push_to(self, out: &mut Vec<u8>) {
         push_ordered(out, self.ms);
         push_ordered(out, self.seq);
     }
 
-    /// Reads what [`push_to`](Self::push_to) has written.
+    /// Decodes the output of [`push_to`](Self::push_to).
     pub(super) fn take_from(bytes: &mut &[u8]) -> Option<StreamId> {
         Some(StreamId { ms: take_ordered(bytes)?, seq: take_ordered(bytes)? })
     }
 }
 
 impl Asked {
-    /// Reads an id, of which the second part may be `*`.
+    /// Parses an ID whose sequence number may be `*`.
     pub(crate) fn parse(text: &[u8], missing: u64) -> Result<Asked, WireError> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(INVALID);
         }
-        // Redis reads it as C does.
+        // Redis treats the text as NUL-terminated.
         let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
         let (ms, seq) = match memchr::memchr(b'-', text) {
             Some(at) => (&text[..at], Some(&text[at + 1..])),
@@ -111,7 +111,7 @@ impl Asked {
     }
 }
 
-/// A part of an id, which `strtoull` reads: white space and a sign may stand before it.
+/// Parses one part of an ID like `strtoull`, which allows leading whitespace and a sign.
 fn number(text: &[u8]) -> Option<u64> {
     let is_space = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
     let begin = text.iter().position(|byte| !is_space(byte))?;
@@ -128,14 +128,14 @@ fn number(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// An end of a range of ids: `-`, `+`, an id, or `(` and an id that is not in it itself.
+/// A bound of an ID range: `-`, `+`, an ID, or `(` and an ID for an exclusive bound.
 pub(crate) struct RangeEnd {
     pub(crate) id: StreamId,
     pub(crate) is_excluded: bool,
 }
 
 impl RangeEnd {
-    /// Reads an end; an id that has no second part gets `missing`.
+    /// Parses a bound. The sequence number defaults to `missing`.
     pub(crate) fn parse(text: &[u8], missing: u64) -> Result<RangeEnd, WireError> {
         match text {
             [b'(', id @ ..] if !id.is_empty() => {

@@ -1,5 +1,4 @@
-//! Changes to what is pending for a group. What the group and its consumers count is written once, at
-//! the end.
+//! Modifies a group's PEL. The group and consumer counters are written once, at the end.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +12,19 @@ use super::group::{
 use super::id::StreamId;
 use crate::values::members::Stop;
 
-/// A group being changed. [`Ledger::close`] ends that.
+/// An edit of a consumer group. Must be finished with [`Ledger::close`].
 pub(crate) struct Ledger<'x, 'e, 's> {
     pub(crate) edit: &'x mut StreamEdit<'e, 's>,
     name: &'x [u8],
     pub(crate) group: Group,
-    /// By number: entries that each other consumer has more, or fewer.
+    /// Change in the pending count of each other consumer, by consumer number.
     more: BTreeMap<u64, i64>,
-    /// For whom all this is done.
+    /// The selected consumer and its name.
     own: Option<(&'x [u8], Consumer)>,
 }
 
 impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
-    /// The group of that name; `None` when there is none.
+    /// Opens the group `name`, or returns `None` if it does not exist.
     pub(crate) fn open(
         edit: &'x mut StreamEdit<'e, 's>,
         name: &'x [u8],
@@ -34,8 +33,8 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(group.map(|group| Ledger { edit, name, group, more: BTreeMap::new(), own: None }))
     }
 
-    /// Has the changes done for the consumer of that name, who asks at `now_ms`, and is made if there is
-    /// none; says whether it was. It comes before any change.
+    /// Selects the consumer `name`, creating it if needed, and sets its seen time. Returns whether
+    /// it was created. Call this before any change.
     pub(crate) fn serve(&mut self, name: &'x [u8], now_ms: u64) -> Result<bool, Stop> {
         let known = self.edit.groups()?.consumer(self.group.number, name)?;
         let consumer = match known {
@@ -54,7 +53,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(Consumer { number, seen_ms, active_ms: None, pending: 0 })
     }
 
-    /// The consumer that is served.
+    /// Returns the selected consumer.
     pub(crate) fn own(&mut self) -> &mut Consumer {
         let (_, consumer) = self.own.as_mut().expect("somebody is served");
         consumer
@@ -64,7 +63,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(self.edit.groups()?.pending(self.group.number, id)?)
     }
 
-    /// Takes note of a delivery, in the place of `before`.
+    /// Records a pending entry, replacing `before`.
     pub(crate) fn put(
         &mut self,
         id: StreamId,
@@ -87,7 +86,8 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         self.assign(id, pending.consumer)
     }
 
-    /// Takes note of the delivery of an entry that is new to the group. It is pending already if the group was set back.
+    /// Records the delivery of a new entry. It may already be pending if the group's last ID was
+    /// rewound.
     pub(crate) fn deliver(&mut self, id: StreamId, pending: Pending) -> Result<(), Stop> {
         if !self.edit.add(&pending_name(self.group.number, id), &pending.encode())? {
             return self.put(id, pending, self.pending(id)?);
@@ -102,7 +102,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(())
     }
 
-    /// Counts an entry more, or fewer, for a consumer.
+    /// Adjusts a consumer's pending count.
     fn count(&mut self, consumer: u64, more: i64) {
         match &mut self.own {
             Some((_, own)) if own.number == consumer => {
@@ -112,7 +112,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         }
     }
 
-    /// Forgets a delivery.
+    /// Removes an entry from the PEL.
     pub(crate) fn remove(&mut self, id: StreamId, pending: Pending) -> Result<(), Stop> {
         let number = self.group.number;
         self.edit.take(&pending_name(number, id))?;
@@ -122,8 +122,8 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(())
     }
 
-    /// Forgets a consumer and all that is pending for it; says how much that was. `None` when there is
-    /// none.
+    /// Removes a consumer and its pending entries. Returns their count, or `None` if the consumer
+    /// does not exist.
     pub(crate) fn remove_consumer(&mut self, name: &[u8]) -> Result<Option<u64>, Stop> {
         let group = self.group.number;
         let Some(consumer) = self.edit.groups()?.consumer(group, name)? else { return Ok(None) };
@@ -143,7 +143,7 @@ impl<'x, 'e, 's> Ledger<'x, 'e, 's> {
         Ok(Some(ids.len() as u64))
     }
 
-    /// Writes what the group and its consumers have come to.
+    /// Writes the updated group and consumers.
     pub(crate) fn close(mut self) -> Result<(), Stop> {
         let number = self.group.number;
         if let Some((name, consumer)) = self.own {

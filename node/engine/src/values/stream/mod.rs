@@ -1,7 +1,7 @@
-//! Streams: entries by id, and what groups have read of them. Packed or in trees, one face.
+//! Streams: entries by ID and consumer groups, with one interface over the packed and tree forms.
 //!
-//! [`Stream`] reads, [`StreamEdit`] changes. What is packed has no groups: its first entry is what is
-//! known of the stream as a whole, where that does not follow from the others.
+//! [`Stream`] reads and [`StreamEdit`] modifies. A packed stream has no groups. Its first element
+//! holds the stream metadata, or is empty if the metadata can be derived from the entries.
 
 pub(crate) mod bytes;
 pub(crate) mod entry;
@@ -24,17 +24,17 @@ use super::packed::{Damage, Packed, PackedBuf};
 use crate::base::failure::Outcome;
 use crate::base::version::FOURTH_ENGINE;
 
-/// Bytes that a packed stream keeps beside its entries, at most.
+/// Maximum metadata overhead of a packed stream.
 pub(crate) const TOTALS_BYTES: u64 = 50;
 
-/// What is known of a stream as a whole.
+/// Stream metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Totals {
-    /// The greatest id there ever was.
+    /// The last generated ID.
     pub(crate) last: StreamId,
-    /// Entries that were ever added.
+    /// Total number of entries ever added.
     pub(crate) added: u64,
-    /// The greatest id that was deleted by itself.
+    /// The greatest ID deleted individually, rather than by trimming.
     pub(crate) deleted: StreamId,
     pub(crate) groups: u64,
     /// The number that the next group gets.
@@ -53,7 +53,7 @@ impl Totals {
         [last.ms, last.seq, added, deleted.ms, deleted.seq, groups, next_group]
     }
 
-    /// Those of a packed stream, from its first entry.
+    /// Decodes the metadata from the first element of a packed stream.
     fn unpack(mut bytes: &[u8], last: StreamId, len: u64) -> Option<Totals> {
         if bytes.is_empty() {
             return Some(Totals { last, added: len, ..Totals::default() });
@@ -65,7 +65,7 @@ impl Totals {
         Some(Totals { last, added, deleted, ..Totals::default() })
     }
 
-    /// The first entry of a packed stream whose entries end with `last` and are so many.
+    /// Encodes the first element of a packed stream that has `len` entries, ending with ID `last`.
     fn pack(&self, last: StreamId, len: u64) -> Vec<u8> {
         let mut out = Vec::new();
         if *self != (Totals { last, added: len, ..Totals::default() }) {
@@ -75,7 +75,7 @@ impl Totals {
     }
 }
 
-/// A stream, to read.
+/// A read-only view of a stream.
 pub(crate) enum Stream<'a> {
     Packed(Packed<'a>),
     Tree(Tree<'a>),
@@ -91,7 +91,7 @@ impl<'a> Stream<'a> {
         })
     }
 
-    /// Entries.
+    /// Returns the number of entries.
     pub(crate) fn len(&self) -> u64 {
         match self {
             Stream::Packed(packed) => (packed.len() as u64).saturating_sub(1),
@@ -113,7 +113,7 @@ impl<'a> Stream<'a> {
         Ok(Totals::unpack(first, last, self.len()).ok_or_else(|| packed.iter().damage())?)
     }
 
-    /// Its groups; `None` while it is packed, and has none.
+    /// Returns the consumer groups, or `None` for a packed stream, which has none.
     pub(crate) fn groups(&self) -> Option<Groups<'a>> {
         match self {
             Stream::Packed(_) => None,
@@ -121,7 +121,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Where the entry of that id stands, or the first behind it.
+    /// Finds the first entry whose ID is at least `id`.
     pub(crate) fn seek(&self, id: StreamId) -> cairn_store::Result<Sought> {
         match self {
             Stream::Tree(tree) => tree.seek(|entry| Ok(entry::id_of(entry)?.cmp(&id))),
@@ -139,8 +139,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Shows `visit` up to `count` entries from a place on, or with `reverse` backwards, until it says
-    /// `false`.
+    /// Calls `visit` for up to `count` entries starting at index `from`, backwards if `reverse`,
+    /// until it returns `false`.
     pub(crate) fn walk(
         &self,
         from: u64,
@@ -172,7 +172,7 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    /// The id of the entry at a place; `None` behind the last.
+    /// Returns the ID of the entry at index `place`, or `None` if out of range.
     pub(crate) fn id_at(&self, place: u64) -> cairn_store::Result<Option<StreamId>> {
         let head = match self {
             Stream::Tree(tree) => tree.element(place)?.map(|entry| entry.head()).transpose()?,
@@ -182,14 +182,14 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// A stream, to change.
+/// A mutable view of a stream.
 pub(crate) enum StreamEdit<'e, 's> {
     Packed(&'e mut PackedBuf),
     Tree(&'e mut Edit<'s>),
 }
 
 impl StreamEdit<'_, '_> {
-    /// What there is now, to read.
+    /// Returns a read-only view of the current state.
     pub(crate) fn stream(&self) -> Result<Stream<'_>, Stop> {
         Ok(match self {
             StreamEdit::Packed(buf) => Stream::Packed(buf.view()),
@@ -197,12 +197,13 @@ impl StreamEdit<'_, '_> {
         })
     }
 
-    /// Its groups. There are none while it is packed, which ends here.
+    /// Returns the consumer groups. Fails with `Outgrown` if the stream is packed, which forces
+    /// conversion to a tree.
     pub(crate) fn groups(&self) -> Result<Groups<'_>, Stop> {
         self.stream()?.groups().ok_or(Stop::Outgrown)
     }
 
-    /// Puts an entry behind the last.
+    /// Appends an entry.
     pub(crate) fn push(&mut self, entry: &[u8]) -> Result<(), Stop> {
         match self {
             StreamEdit::Packed(buf) => match buf.push(entry) {
@@ -213,7 +214,7 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// Takes out `count` entries from a place on.
+    /// Removes `count` entries starting at index `from`.
     pub(crate) fn remove(&mut self, from: u64, count: u64) -> Result<(), Stop> {
         match self {
             StreamEdit::Packed(buf) => {
@@ -224,7 +225,7 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// Takes out single entries, named by their places in ascending order.
+    /// Removes the entries at the given ascending indexes.
     pub(crate) fn remove_each(&mut self, places: &[u64]) -> Result<(), Stop> {
         match self {
             StreamEdit::Packed(_) => places.iter().rev().try_for_each(|&at| self.remove(at, 1)),
@@ -232,7 +233,7 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// To be called last: what is known as a whole depends on the entries while it is packed.
+    /// Stores the metadata. Call this last, since the packed encoding depends on the entries.
     pub(crate) fn set_totals(&mut self, totals: Totals) -> Result<(), Stop> {
         let buf = match self {
             StreamEdit::Packed(buf) => buf,
@@ -250,7 +251,8 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// Refuses a new name as engines before the fourth do: they count its prefix against the limit of a client's name.
+    /// Applies the name length check of engine versions before 4, which count the internal prefix
+    /// against the limit.
     pub(crate) fn check_as_before(&self, version: u16, name: &[u8]) -> Result<(), Stop> {
         if version < FOURTH_ENGINE && matches!(self, StreamEdit::Tree(_)) {
             Store::check_name(name)?;
@@ -258,7 +260,7 @@ impl StreamEdit<'_, '_> {
         Ok(())
     }
 
-    /// Puts something under a name; says whether there was nothing.
+    /// Sets a named element. Returns whether it is new.
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
         match self {
             StreamEdit::Packed(_) => Err(Stop::Outgrown),
@@ -266,7 +268,7 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// The same, unless something is there already.
+    /// Inserts a named element unless it exists. Returns whether it was inserted.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<bool, Stop> {
         match self {
             StreamEdit::Packed(_) => Err(Stop::Outgrown),
@@ -274,14 +276,14 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// Says that the stream keeps what older builds do not know.
+    /// Records that the stream holds data that older builds do not understand.
     pub(crate) fn note_newer(&mut self) {
         if let StreamEdit::Tree(edit) = self {
             edit.note_newer_stream();
         }
     }
 
-    /// Takes out what is under a name; says whether there was something.
+    /// Removes a named element. Returns whether it existed.
     pub(crate) fn take(&mut self, name: &[u8]) -> Result<bool, Stop> {
         match self {
             StreamEdit::Packed(_) => Err(Stop::Outgrown),
@@ -289,7 +291,7 @@ impl StreamEdit<'_, '_> {
         }
     }
 
-    /// Takes out what is under the names from the first to the second.
+    /// Removes the named elements in `from..to`.
     pub(crate) fn take_between(&mut self, [from, to]: [Vec<u8>; 2]) -> Result<(), Stop> {
         match self {
             StreamEdit::Packed(_) => Err(Stop::Outgrown),
@@ -305,7 +307,7 @@ pub(crate) fn empty() -> PackedBuf {
     buf
 }
 
-/// Moves what is packed into trees.
+/// Converts a packed stream to tree form.
 pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
     edit.set_words(Stream::Packed(buf.view()).totals()?.words())?;
     for entry in buf.view().iter().skip(1) {
@@ -314,7 +316,7 @@ pub(crate) fn move_to_tree(buf: &PackedBuf, edit: &mut Edit<'_>) -> Outcome {
     Ok(())
 }
 
-/// What the entries of a packed stream count as in trees.
+/// Returns the accounted size of a packed stream's entries in tree form.
 pub(crate) fn unpacked_cost(buf: &PackedBuf) -> Outcome<u64> {
     let mut entries = buf.view().iter().skip(1);
     entries.try_fold(0, |sum, entry| Ok(sum + Store::element_cost(entry?.len() as u64)))

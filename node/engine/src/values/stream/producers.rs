@@ -1,14 +1,14 @@
-//! Memory of a stream's producers: an entry that one of them sends again is there once.
+//! Idempotent producers: deduplicates entries that a producer sends again.
 //!
 //! ```text
-//! 3, 0                                   how long ids are kept, how many of each producer; ids ever, known ones;
-//!                                        the next producer's number
-//! 3, 1, producer                         its number; the first of its ids, and the one behind the last
-//! 3, 2, its number, 1, id                the how many-th this is, when it came, the entry's id
-//! 3, 2, its number, 2, how many-th       when it came, the id
+//! 3, 0                                 retention time, max IDs per producer, IDs added, duplicates,
+//!                                      next producer number
+//! 3, 1, producer                       producer number, first and end (exclusive) sequence numbers
+//! 3, 2, producer number, 1, ID         sequence number, arrival time, entry ID
+//! 3, 2, producer number, 2, sequence   arrival time, ID
 //! ```
 //!
-//! Producers and ids with long names stand there by their digests.
+//! Long producer names and idempotency IDs are stored as digests.
 
 use cairn_store::{Store, StoreError, Tree};
 use ring::digest::{Context, Digest, SHA256};
@@ -25,43 +25,44 @@ const IDS: u8 = 2;
 const BY_ID: u8 = 1;
 const BY_AGE: u8 = 2;
 
-/// Longer names stand for themselves no more.
+/// Longer names are replaced by their digest.
 const NAME_BYTES: usize = 32;
-/// Bytes of the longest element.
+/// Maximum size of an element.
 const ELEMENT_BYTES: u64 = 96;
-/// Elements that one more id takes: those of all producers, of its own, and two of itself.
+/// Elements written for a new ID: the header, the producer, and two for the ID.
 const ID_ELEMENTS: u64 = 4;
-/// Ids that are forgotten with each new one, of its producer and of another. So none stays for good, and no
-/// producer that comes back after a while waits for all of its own.
+/// Maximum IDs evicted per new ID, both from its producer and from one other. Expired IDs are thus
+/// removed incrementally, and a producer that returns after a pause does not pay for all of its own
+/// at once.
 const FORGOTTEN: u64 = 2;
 
-/// The most that one more id adds to the content.
+/// Returns the maximum accounted size of one more ID.
 pub(crate) fn cost_of_id() -> u64 {
     Store::list_cost() + ID_ELEMENTS * Store::element_cost(ELEMENT_BYTES)
 }
 
-/// How long a stream remembers ids, and how many of each producer.
+/// How long idempotency IDs are retained, and how many per producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) duration_s: u64,
     pub(crate) ids_max: u64,
 }
 
-/// Redis's.
+/// Redis's defaults.
 const MEMORY: Memory = Memory { duration_s: 100, ids_max: 100 };
 
-/// All producers of a stream, as far as it remembers them.
+/// A stream's deduplication settings and counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Producers {
     pub(crate) memory: Memory,
-    /// Ids that ever came.
+    /// Total number of IDs ever added.
     pub(crate) added: u64,
-    /// How often one came again.
+    /// Number of duplicates detected.
     pub(crate) repeated: u64,
     next_number: u64,
 }
 
-/// One of them, with the ids from `first` to `behind` in the order in which they came.
+/// A producer. Its IDs have the sequence numbers `first..behind`, in arrival order.
 #[derive(Debug, Clone, Copy)]
 struct Producer {
     number: u64,
@@ -69,14 +70,14 @@ struct Producer {
     behind: u64,
 }
 
-/// Producers and ids of which a stream knows now.
+/// Counts of the currently tracked producers and IDs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Tracked {
     pub(crate) producers: u64,
     pub(crate) ids: u64,
 }
 
-/// The name that a producer gives an entry, with the producer's own.
+/// A producer name and the idempotency ID that it gave an entry.
 #[derive(Debug)]
 pub(crate) struct Sent {
     producer: Vec<u8>,
@@ -88,7 +89,7 @@ impl Sent {
         Sent { producer: short(producer), id: short(id) }
     }
 
-    /// One whose id follows from its fields, in whichever order they stand.
+    /// Derives the ID from the entry's field-value pairs, regardless of their order.
     pub(crate) fn with_content<'a>(
         producer: &[u8],
         fields: impl Iterator<Item = &'a [u8]>,
@@ -105,7 +106,7 @@ impl Sent {
     }
 }
 
-/// A name as it stands among others: itself, or its digest.
+/// Returns the stored form of a name: a tag, then the name or its digest.
 fn short(name: &[u8]) -> Vec<u8> {
     match name.len() <= NAME_BYTES {
         true => [&[0], name].concat(),
@@ -145,7 +146,7 @@ fn read<const N: usize>(bytes: &mut &[u8]) -> cairn_store::Result<[u64; N]> {
         .ok_or_else(|| StoreError::corrupt("a producer of a stream that does not add up", 0))
 }
 
-/// Shows `visit` each producer.
+/// Calls `visit` for each producer.
 fn each(
     tree: Tree<'_>,
     visit: &mut dyn FnMut(Producer) -> cairn_store::Result<()>,
@@ -176,14 +177,14 @@ impl Producer {
         written(&[self.number, self.first, self.behind])
     }
 
-    /// When an id came, and which one it is.
+    /// Returns the arrival time and the ID at sequence number `place`.
     fn aged<'a>(self, tree: Tree<'a>, place: u64) -> cairn_store::Result<Option<(u64, &'a [u8])>> {
         let Some(mut value) = tree.named(&age_name(self.number, place))? else { return Ok(None) };
         let [came_ms] = read(&mut value)?;
         Ok(Some((came_ms, value)))
     }
 
-    /// The first id that is still remembered.
+    /// Returns the sequence number of the first unexpired ID.
     fn first_known(self, tree: Tree<'_>, memory: Memory, now_ms: u64) -> cairn_store::Result<u64> {
         let (mut first, mut behind) = (self.first, self.behind);
         while first < behind {
@@ -196,7 +197,7 @@ impl Producer {
         Ok(first)
     }
 
-    /// Takes out what is too old or too much, a few ids at a time.
+    /// Evicts a few IDs that are expired or over the limit.
     fn forget(
         &mut self,
         edit: &mut StreamEdit<'_, '_>,
@@ -211,7 +212,7 @@ impl Producer {
                 break;
             }
             let id = id_name(self.number, id);
-            // One that came again later stands there for the later time.
+            // If the ID was added again later, its element belongs to that later use.
             let place = tree.named(&id)?.map(|mut value| read::<1>(&mut value)).transpose()?;
             if place == Some([self.first]) {
                 edit.take(&id)?;
@@ -224,7 +225,7 @@ impl Producer {
 }
 
 impl Producers {
-    /// Those that a stream in trees remembers.
+    /// Loads the state from a stream in tree form.
     pub(crate) fn of(tree: Tree<'_>) -> cairn_store::Result<Producers> {
         let Some(mut value) = tree.named(&[PRODUCERS, WHOLE])? else {
             return Ok(Producers::default());
@@ -241,7 +242,7 @@ impl Producers {
         Ok(())
     }
 
-    /// How many there are, with how many ids.
+    /// Counts the unexpired IDs and their producers.
     pub(crate) fn tracked(&self, tree: Tree<'_>, now_ms: u64) -> cairn_store::Result<Tracked> {
         let mut tracked = Tracked::default();
         each(tree, &mut |producer| {
@@ -253,7 +254,7 @@ impl Producers {
         Ok(tracked)
     }
 
-    /// Ids that are kept, also such as are forgotten.
+    /// Counts the stored IDs, including expired ones.
     pub(crate) fn stored(tree: Tree<'_>) -> cairn_store::Result<u64> {
         let mut ids = 0;
         each(tree, &mut |producer| {
@@ -263,7 +264,7 @@ impl Producers {
         Ok(ids)
     }
 
-    /// Takes note of an entry that a producer sends; the id of the one that is there where it has sent that before.
+    /// Records an entry from a producer. For a duplicate, returns the ID of the original entry.
     pub(crate) fn note(
         edit: &mut StreamEdit<'_, '_>,
         sent: &Sent,
@@ -299,7 +300,8 @@ impl Producers {
         Ok(None)
     }
 
-    /// Forgets old ids of the producer behind one that has sent something: so whoever sends no more goes in the end.
+    /// Evicts expired IDs of the producer that follows `after`, so that idle producers are
+    /// eventually removed.
     fn forget_next(
         &self,
         edit: &mut StreamEdit<'_, '_>,
@@ -334,7 +336,7 @@ impl Producers {
         Ok(())
     }
 
-    /// Changes how long ids are kept, and how many. Whatever was known is forgotten where that is another number.
+    /// Sets the retention limits. Changing either one clears all tracked IDs.
     pub(crate) fn set_memory(
         edit: &mut StreamEdit<'_, '_>,
         duration_s: Option<u64>,

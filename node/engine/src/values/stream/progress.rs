@@ -1,15 +1,14 @@
-//! How far along a stream an id stands: how many entries were added up to it, and how many come after.
-//! Entries that were deleted behind it make that unknown.
+//! Computes a group's `entries-read` and `lag`. Deleted entries can make these unknown.
 
 use super::group::Group;
 use super::id::StreamId;
 use super::{Stream, Totals};
 
-/// The engine version from which on no group counts as having read more than was added, or what was trimmed before it
-/// came to that.
+/// First engine version in which `entries-read` is capped at the number of entries added, and is
+/// recomputed if unread entries were trimmed.
 const NO_MORE_THAN_ADDED: u16 = 3;
 
-/// What decides that.
+/// The stream state needed to compute `entries-read` and `lag`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
     totals: Totals,
@@ -23,12 +22,12 @@ impl Progress {
         Ok(Progress { totals, len: stream.len(), first })
     }
 
-    /// Whether no entry was deleted between those that there are.
+    /// Whether no entry was deleted after the current first entry.
     fn is_gapless(&self) -> bool {
         self.totals.deleted == StreamId::MIN || self.totals.deleted < self.first
     }
 
-    /// How many entries had been added when that of `id` was; `None` when that cannot be told.
+    /// Returns the number of entries added up to and including `id`, or `None` if unknown.
     pub(crate) fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         let Progress { totals: Totals { last, added, .. }, len, first } = *self;
         let is_gapless = self.is_gapless();
@@ -42,13 +41,13 @@ impl Progress {
         }
     }
 
-    /// Whether an entry may have been deleted at `id` or behind it.
+    /// Whether an entry at or after `id` may have been deleted.
     fn has_gap_from(&self, id: StreamId) -> bool {
         self.len > 0 && !self.is_gapless() && id <= self.totals.deleted
     }
 
-    /// The number of entries that a client says a group has read, capped at the possible number. Engines before
-    /// [`NO_MORE_THAN_ADDED`] believe any number.
+    /// Caps a client-supplied `entries-read` at the number of entries added. Engine versions before
+    /// [`NO_MORE_THAN_ADDED`] accept any value.
     pub(crate) fn read_by_word(
         totals: &Totals,
         said: Option<u64>,
@@ -60,14 +59,14 @@ impl Progress {
         }
     }
 
-    /// A group has read the next entry, which is that of `id`: how many that makes.
+    /// Returns a group's `entries-read` after it reads the next entry, `id`.
     pub(crate) fn after_reading(
         &self,
         group: &Group,
         id: StreamId,
         engine_version: u16,
     ) -> Option<u64> {
-        // Entries that were trimmed before the group came to them do not count as read.
+        // If unread entries were trimmed, the counter must be recomputed rather than incremented.
         let has_passed_some = engine_version >= NO_MORE_THAN_ADDED && group.last < self.first;
         match group.entries_read {
             Some(read) if !self.has_gap_from(id) && !has_passed_some => Some(read.wrapping_add(1)),
@@ -76,17 +75,18 @@ impl Progress {
         }
     }
 
-    /// The place of the last entry that a group has read, if its count is right and no later entry was deleted.
+    /// Returns the index of the last entry that a group has read, assuming that its counter is
+    /// right and no later entry was deleted.
     pub(crate) fn likely_place(&self, group: &Group) -> Option<u64> {
         let unread = self.totals.added.checked_sub(group.entries_read?)?;
         self.len.checked_sub(unread)?.checked_sub(1)
     }
 
-    /// How many entries a group has still to read; `None` when that cannot be told.
+    /// Returns the number of entries that a group has yet to read, or `None` if unknown.
     pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
         let read = match group.entries_read {
             _ if self.totals.added == 0 || self.len == 0 => return Some(0),
-            // Whatever it was said to have read.
+            // All entries are unread, regardless of `entries_read`.
             _ if self.is_gapless() && group.last < self.first => return Some(self.len as i64),
             Some(read) if !self.has_gap_from(group.last) => read,
             _ => self.entries_up_to(group.last)?,

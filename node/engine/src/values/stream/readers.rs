@@ -1,5 +1,4 @@
-//! What all groups of a stream know of its entries: whether they have done with one, and forgetting that it was
-//! delivered.
+//! Checks and removes references to entries across all consumer groups of a stream.
 
 use super::group::{Group, Groups};
 use super::id::StreamId;
@@ -7,7 +6,7 @@ use super::ledger::Ledger;
 use super::{Stream, StreamEdit};
 use crate::values::members::Stop;
 
-/// The groups of a stream, to be asked of its entries.
+/// All groups of a stream, loaded for acknowledgement checks.
 pub(crate) struct Readers<'a>(Option<(Groups<'a>, Vec<Group>)>);
 
 impl<'a> Readers<'a> {
@@ -21,7 +20,7 @@ impl<'a> Readers<'a> {
         Ok(Readers(Some((groups, all))))
     }
 
-    /// Whether each group was delivered the entry, and has it acknowledged.
+    /// Whether every group has read and acknowledged the entry.
     pub(crate) fn have_done_with(&self, id: StreamId) -> cairn_store::Result<bool> {
         let Some((groups, all)) = &self.0 else { return Ok(true) };
         for group in all {
@@ -33,7 +32,7 @@ impl<'a> Readers<'a> {
     }
 }
 
-/// Has all groups forget that they were delivered these entries; says whether any of them knew of one.
+/// Removes `ids` from the PELs of all groups. Returns whether any was pending.
 pub(crate) fn forget(edit: &mut StreamEdit<'_, '_>, ids: &[StreamId]) -> Result<bool, Stop> {
     let mut names = Vec::new();
     if let Some(groups) = edit.stream()?.groups() {

@@ -1,4 +1,4 @@
-//! Streams in Redis's serialisation: written whole, and made of what is read part by part.
+//! Converts streams to and from the RDB format.
 
 use super::group::{
     self, Consumer, Group, Groups, Pending, consumer_name, group_name, number_name,
@@ -13,7 +13,7 @@ use crate::values::rdb::newer::{NOBODY, STREAM_WITH_RETURNS};
 use crate::values::rdb::stream::{Nodes, raw_bytes};
 use crate::values::rdb::{EntriesRead, EntryId, Refused, StreamPart, Target, write};
 
-/// Bytes of the longest entry that Redis reads: no listpack is longer.
+/// Largest entry that Redis can load: the maximum listpack size.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
 
 impl From<EntryId> for StreamId {
@@ -32,10 +32,10 @@ fn push_lengths(out: &mut Vec<u8>, numbers: &[u64]) {
     numbers.iter().for_each(|number| out.extend_from_slice(write::length(*number).as_bytes()));
 }
 
-/// A stream in Redis's form.
+/// An RDB-encoded stream.
 pub(crate) struct Written {
     pub(crate) kind: u8,
-    /// All that follows the kind.
+    /// The bytes after the type byte.
     pub(crate) bytes: Vec<u8>,
     /// Only its [`Target`] can read it.
     pub(crate) is_specific: bool,
@@ -71,14 +71,15 @@ pub(crate) fn written(stream: &Stream<'_>, target: Target) -> Outcome<Written> {
         groups.each_group(&mut |(name, group)| {
             push_group(&groups, (name, &group), kind, &mut out)?;
             if kind == STREAM_WITH_RETURNS {
-                // Entries that were given back have a consumer here.
+                // The NACK list is empty, since those entries are written under a placeholder
+                // consumer.
                 push_lengths(&mut out, &[0]);
             }
             Ok(true)
         })?;
     }
     if kind == STREAM_WITH_RETURNS {
-        // No producers, as in the older kind.
+        // Producers are omitted, as in the older RDB type.
         let memory = Producers::default().memory;
         push_lengths(&mut out, &[memory.duration_s, memory.ids_max, 0, 0, 0]);
     }
@@ -108,7 +109,7 @@ fn push_group(
     if group.returned == 0 {
         return Ok(());
     }
-    // All versions know consumers alone: one of its own has what was given back.
+    // NACKed entries go under a placeholder consumer, which every Redis version can load.
     let mut name = NOBODY.to_vec();
     while groups.consumer(group.number, &name)?.is_some() {
         name.push(b'_');
@@ -128,7 +129,7 @@ fn push_consumer(
     write::push_string(out, name);
     out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
     if kind == STREAM_WITH_RETURNS {
-        // All bits set stand for never.
+        // `u64::MAX` means never.
         out.extend_from_slice(&consumer.active_ms.unwrap_or(u64::MAX).to_le_bytes());
     }
     push_lengths(out, &[consumer.pending]);
@@ -138,14 +139,14 @@ fn push_consumer(
     })
 }
 
-/// A stream that is made of its parts, in the order in which they are read.
+/// Builds a stream from decoded RDB parts, in order.
 pub(crate) struct Maker {
-    /// The engine version whose rules count.
+    /// The engine version whose rules apply.
     version: u16,
     totals: Totals,
-    /// The group whose parts come, with its name, ...
+    /// The current group and its name.
     group: Option<(Vec<u8>, Group)>,
-    /// ... and its consumer.
+    /// The current consumer and its name.
     consumer: Option<(Vec<u8>, Consumer)>,
 }
 
@@ -189,7 +190,7 @@ impl Maker {
                     returned: 0,
                 };
                 edit.check_as_before(self.version, &group_name(name))?;
-                // It is written again when all of it is known.
+                // Rewritten once the group's counts are known.
                 is_new(edit.put(&group_name(name), &group.encode())?)?;
                 self.group = Some((name.to_vec(), group));
                 Ok(())
@@ -224,7 +225,7 @@ impl Maker {
         }
     }
 
-    /// To be called behind the last part.
+    /// Finishes the stream. Call this after the last part.
     pub(crate) fn end(mut self, edit: &mut StreamEdit<'_, '_>) -> Result<(), Stop> {
         self.end_group(edit)?;
         edit.set_totals(self.totals)
@@ -250,7 +251,7 @@ fn malformed() -> Stop {
     Failure::from(Refused::Malformed).into()
 }
 
-/// Nothing stands in a stream twice.
+/// Rejects duplicates as malformed.
 fn is_new(is_new: bool) -> Result<(), Stop> {
     if is_new { Ok(()) } else { Err(malformed()) }
 }

@@ -28,12 +28,12 @@ pub(super) fn block_bytes(width: usize) -> usize {
     1 + width / 8 * LANES + MEASURES_BYTES + MEMBERS_BYTES
 }
 
-/// The beginning of a block that every search reads.
+/// Returns the length of the block prefix that every search reads.
 pub(super) fn scanned_bytes(width: usize) -> usize {
     width / 8 * LANES + SQUARES * 4 * LANES
 }
 
-/// All that a block has of one member.
+/// One member's data in a block.
 #[derive(Debug, PartialEq)]
 pub(super) struct Code {
     member: Member,
@@ -106,7 +106,7 @@ impl<'a> Block<'a> {
         f32::from_le_bytes(self.measures.as_chunks().0[kind * LANES + lane])
     }
 
-    /// The error of an estimate is in proportion to this.
+    /// Returns a member's scale. The estimation error is proportional to it.
     #[inline]
     pub(super) fn scale(&self, lane: usize) -> f32 {
         self.measure(SCALES, lane)
@@ -134,7 +134,7 @@ pub(super) enum Rank {
     Product,
 }
 
-/// A point, ready to be held against the codes of any partition.
+/// A query point, preprocessed for comparison with the codes of any partition.
 pub(super) struct Probe<'p> {
     pub(super) point: &'p [f32],
     pub(super) rank: Rank,
@@ -147,7 +147,7 @@ pub(super) struct Probe<'p> {
 
 impl<'p> Probe<'p> {
     pub(super) fn new(point: &'p [f32], rank: Rank) -> Probe<'p> {
-        /// The sum with this number has a small one, rounded, in its lowest bits.
+        /// Adding this to a small number leaves the rounded value in the low mantissa bits.
         const ROUNDER: f32 = (3 << 22) as f32;
         let (fours, rows) = (point.as_chunks::<4>().0, point.len() / 8);
         let span = |four: &[f32; 4]| four.iter().map(|number| number.abs()).sum::<f32>();
@@ -171,7 +171,7 @@ impl<'p> Probe<'p> {
     pub(super) fn deviation(&self, of_centre: f32) -> f32 {
         /// Twice the sine of the usual angle between a residual and its signs.
         const OF_SIGNS: f32 = 1.2;
-        /// The part that the rounding of terms adds.
+        /// Error contributed by rounding the terms.
         const OF_TERMS: f32 = 0.04;
         match self.rank {
             Rank::SquaredDistance => OF_SIGNS * of_centre.sqrt() + OF_TERMS * self.length,
@@ -179,7 +179,7 @@ impl<'p> Probe<'p> {
         }
     }
 
-    /// The estimated rank of each lane, less `margin` times its scale.
+    /// Returns the estimated rank of each lane, minus `margin` times its scale.
     #[inline]
     pub(super) fn estimates(&self, block: &Block<'_>, of_centre: f32, margin: f32) -> [f32; LANES] {
         let sums = signs::sums(block.rows, &self.terms);

@@ -1,4 +1,4 @@
-//! Holds an index against the vectors that it was made of.
+//! Verifies an index against its source vectors.
 
 use std::collections::BTreeSet;
 

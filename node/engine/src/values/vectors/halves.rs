@@ -3,16 +3,18 @@
 use super::point::{dot, scale, squared_distance};
 
 const ROUNDS: usize = 6;
-/// A point moves no centre if its squared distance is so many times the median.
+/// A point is excluded from the centroids if its squared distance exceeds this multiple of the
+/// upper quartile.
 const OUTLIER_TIMES: f32 = 16.0;
 
 pub(super) struct Halves {
     pub(super) centres: [Vec<f32>; 2],
-    /// The half of each point. Each half has a quarter of them at least, even if all are equal.
+    /// The side of each point. Each side gets at least a quarter of the points, even if all are
+    /// equal.
     pub(super) sides: Vec<usize>,
 }
 
-/// The places of values, the lowest value first.
+/// Returns the values with their indexes, in ascending order.
 fn ranked(values: impl Iterator<Item = f32>) -> Vec<(f32, usize)> {
     let mut ranked: Vec<_> = values.zip(0..).collect();
     ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -20,8 +22,9 @@ fn ranked(values: impl Iterator<Item = f32>) -> Vec<(f32, usize)> {
 }
 
 impl Halves {
-    /// The mean of scattered points is short, and so nearer to everything than the mean of close ones. A spherical centre
-    /// has the length of its points instead, which gives a better recall.
+    /// Splits `points` in two. The mean of scattered points has a small norm, so it is nearer to
+    /// everything than the mean of a tight cluster. `is_spherical` rescales each centroid to the
+    /// mean norm of its points, which improves recall.
     pub(super) fn of(points: &[Vec<f32>], is_spherical: bool) -> Halves {
         let len = points.len();
         let lengths: Vec<f32> = points.iter().map(|point| dot(point, point).sqrt()).collect();

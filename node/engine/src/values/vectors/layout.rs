@@ -1,14 +1,15 @@
-//! The elements of an index. Each name begins with its prefix, and has its numbers with the first byte first.
+//! Storage layout of an index. Each element name starts with the index's prefix. Integers in names
+//! are big-endian.
 //!
 //! | name | value |
 //! |---|---|
 //! | `a` | the [`State`] |
-//! | `b` partition u32, 0 | its centre: a step f32, and an i16 for each dimension. Of a free one: the next free one, u32 |
-//! | `b` partition u32, 1 and on | a [block](super::block) of its members, or nothing. Only the last block has unused lanes |
+//! | `b` partition u32, 0 | the centroid: a step f32 and an i16 per dimension. If free: the next free partition, u32 |
+//! | `b` partition u32, 1 and up | a [block](super::block) of members, or empty. Only the last block has unused lanes |
 //! | `c` level u8, member / 32 as u64 | the partitions of 32 members, each a u32; 0 for none |
 //!
-//! Partitions count from 1 without gaps, and all have the same number of elements. So a reader computes their places,
-//! and compares no names on its way.
+//! Partition IDs are consecutive from 1, and all partitions have the same number of elements, so a
+//! reader computes their positions without comparing names.
 
 use cairn_store::signs::LANES;
 use cairn_store::{Edit, Placed, Result, Tree};
@@ -26,21 +27,22 @@ const LEVEL_MAX: u64 = 24;
 
 pub(super) type PartitionId = u32;
 
-/// The figures of an index as a whole, each stored as a u64.
+/// Index metadata. Each field is stored as a u64.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) vectors: u64,
     pub(super) root: PartitionId,
     /// The level of the root. The members of level 0 are vectors.
     pub(super) top: u8,
-    /// The highest number that a partition has had.
+    /// The highest partition ID ever allocated.
     pub(super) last: PartitionId,
     /// The first free partition, or 0.
     pub(super) free: PartitionId,
 }
 
 impl Partitions {
-    /// The members at which a partition splits. Wide ones have fewer, since a split reads all their vectors.
+    /// Returns the size at which a partition splits. It is lower for more dimensions, since a split
+    /// reads all member vectors.
     pub(super) fn members_max(self) -> usize {
         match self.width() {
             // Tests reach three levels with a thousand vectors.
@@ -74,7 +76,7 @@ impl Partitions {
         [self.prefix[0], self.prefix[1], HOMES, level, a, b, c, d, e, f, g, h]
     }
 
-    /// The state, and the place of its element. No write to the index changes that place.
+    /// Returns the state and the position of its element, which writes to the index never change.
     pub(super) fn state(self, tree: &Tree<'_>) -> Result<(State, u64)> {
         let place = tree.names_before(&self.name(STATE))?;
         let Some(bytes) = tree.named(&self.name(STATE))? else {
@@ -89,7 +91,7 @@ impl Partitions {
         }
     }
 
-    /// The number of its vectors.
+    /// Returns the number of vectors.
     pub(crate) fn len(self, tree: &Tree<'_>) -> Result<u64> {
         Ok(self.state(tree)?.0.vectors)
     }
@@ -108,7 +110,7 @@ impl Partitions {
         bytes.as_chunks().0.try_into().map_err(|_| damaged("a run of another size"))
     }
 
-    /// The partition of a level that has a member.
+    /// Returns the partition that contains `member` on `level`.
     pub(super) fn home(
         self,
         tree: &Tree<'_>,
@@ -135,7 +137,7 @@ impl Partitions {
         }
     }
 
-    /// The members of all levels that have a partition.
+    /// Counts the members assigned to a partition, on all levels.
     pub(super) fn count_homes(self, tree: &Tree<'_>) -> Result<u64> {
         let (first, mut count) = (self.name(HOMES), 0);
         tree.named_from(&first, false, &mut |name, homes| {
@@ -165,7 +167,7 @@ pub(super) struct Reader<'a> {
     pub(super) index: Partitions,
     pub(super) tree: Tree<'a>,
     pub(super) state: State,
-    /// The place of the state's element, which the partitions follow.
+    /// Position of the state element. The partitions follow it.
     pub(super) place: u64,
 }
 
@@ -175,7 +177,7 @@ impl<'a> Reader<'a> {
         Ok(Reader { index, tree: *tree, state, place })
     }
 
-    /// Finds a partition, and starts fetching its centre.
+    /// Locates a partition and prefetches its centroid.
     pub(super) fn open(&self, id: PartitionId) -> Result<Stored<'a>> {
         let each = 1 + self.index.blocks_max() as u64;
         let first = self.place + 1 + u64::from(id.wrapping_sub(1)) * each;
@@ -185,7 +187,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A partition as it lies in the pool.
+/// A partition, read in place from the pool.
 #[derive(Clone, Copy)]
 pub(super) struct Stored<'a> {
     index: Partitions,
@@ -231,7 +233,7 @@ impl<'a> Stored<'a> {
         })
     }
 
-    /// Shows `visit` its blocks, while those of the `next` partition come from memory.
+    /// Calls `visit` for each block while prefetching those of `next`.
     #[inline]
     pub(super) fn blocks(
         &self,
@@ -240,7 +242,8 @@ impl<'a> Stored<'a> {
     ) -> Result<()> {
         let (width, count) = (self.index.width(), self.index.blocks_max());
         self.slots.fetch(block_bytes(width));
-        // A block is asked for in three steps: its first line, its first half, and all of it. One burst is slower.
+        // Prefetch each block in three steps: first cache line, first half, then all. A single
+        // burst is slower.
         (1..=count).for_each(|slot| next.unwrap_or(self).slots.prefetch(slot, 0));
         for slot in 1..=count {
             next.inspect(|next| next.slots.prefetch(slot, scanned_bytes(width) / 2));
@@ -274,19 +277,19 @@ fn number(step: f32, steps: [u8; 2]) -> f32 {
     step * f32::from(i16::from_le_bytes(steps))
 }
 
-/// A copy of a partition, being changed.
+/// A mutable copy of a partition.
 pub(super) struct Partition {
     pub(super) id: PartitionId,
     pub(super) centre: Vec<f32>,
     pub(super) len: usize,
     blocks: Vec<Vec<u8>>,
     new_head: Option<Vec<u8>>,
-    /// A bit for each block that is to be written.
+    /// Bitmap of dirty blocks.
     changed: u32,
 }
 
 impl Partition {
-    /// One without members, around the nearest centre that can be stored.
+    /// Creates an empty partition, with `centre` rounded to storage precision.
     pub(super) fn new(id: PartitionId, mut centre: Vec<f32>) -> Partition {
         let largest = centre.iter().fold(0.0, |largest: f32, number| largest.max(number.abs()));
         let step = (largest / f32::from(i16::MAX)).max(f32::MIN_POSITIVE);
@@ -330,7 +333,7 @@ impl Partition {
         self.len += 1;
     }
 
-    /// The last member takes the place of this one.
+    /// Removes `member` by moving the last member into its lane.
     pub(super) fn remove(&mut self, member: Member) -> Result<()> {
         let at = self.members().position(|other| other == member);
         let last = self.blocks().next_back().map(|block| block.code(block.len() - 1));

@@ -1,12 +1,15 @@
-//! An approximate index of numbered vectors, kept under names in the second list of a record.
+//! An approximate nearest-neighbour index of numbered vectors, stored as named elements in a
+//! record's second list.
 //!
-//! Vectors lie in partitions around centres, and the centres in partitions of the next level, up to one root. A
-//! partition has one bit for each dimension of its members (RaBitQ, arXiv 2405.12497). It splits when it is full and is
-//! dissolved when it is nearly empty, inside the write that causes that (after SPFresh, arXiv 2410.14452).
+//! Vectors are partitioned around centroids, and the centroids are partitioned again on the next
+//! level, up to a single root. A partition stores one bit per dimension for each member (RaBitQ,
+//! arXiv 2405.12497). It is split when full and dissolved when nearly empty, within the triggering
+//! write (following SPFresh, arXiv 2410.14452).
 //!
-//! The owner of the record keeps the vectors themselves, and ranks the candidates of a search by them. This module knows
-//! no command. It uses only the four basic operations and square roots, in a fixed order, so the same writes give the
-//! same bytes on every processor. Each constant that a write uses is a rule of the engine's version.
+//! The caller stores the full vectors and uses them to rerank candidates. This module is
+//! independent of commands. It uses only basic arithmetic and square roots, in a fixed order, so
+//! the same writes produce the same bytes on every CPU. Changing any constant used by writes
+//! requires a new engine version.
 
 mod block;
 mod check;
@@ -35,14 +38,14 @@ pub(crate) enum Metric {
     Cosine,
 }
 
-/// Names a vector. Several vectors may share a number, which a search then finds once.
+/// Identifies a vector. Several vectors may share a number, which a search returns only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VectorId {
     pub(crate) number: u32,
     pub(crate) part: u32,
 }
 
-/// The same in one word. Above the lowest level a member is the number of a partition.
+/// A [`VectorId`] packed into one word on level 0, or a partition ID on higher levels.
 type Member = u64;
 
 impl VectorId {
@@ -55,13 +58,14 @@ impl VectorId {
     }
 }
 
-/// Appends the numbers of a vector that is in the index, the same ones each time. It reads them from the same record.
+/// Callback that appends the components of an indexed vector, read from the same record. It must
+/// yield the same values every time.
 pub(crate) type Source<'s> = &'s dyn Fn(&Tree<'_>, VectorId, &mut Vec<f32>) -> Result<()>;
 
-/// An index in a record. One without vectors has no elements.
+/// A vector index within a record. An empty index stores no elements.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Partitions {
-    /// The names of its elements begin so, and no others of the record do.
+    /// Name prefix reserved for the index's elements.
     pub(crate) prefix: [u8; 2],
     pub(crate) dimensions: usize,
     pub(crate) metric: Metric,

@@ -7,11 +7,12 @@ use cairn_store::{Result, Tree};
 use super::{Member, Metric, Partitions, Source, VectorId, damaged};
 use crate::base::seed::mix;
 
-/// A point has a multiple of so many dimensions.
+/// Points are padded to a multiple of this many dimensions.
 const WIDTH_STEP: usize = 64;
-/// A longer point is cut off, which changes squared distances by about a fortieth. A block of codes then fits a blob.
+/// Points are truncated to this many dimensions, so that a block of codes fits in a blob. This
+/// changes squared distances by about 2.5%.
 pub(super) const WIDTH_MAX: usize = 3072;
-/// Larger numbers count as this one, so that all sums of squares are finite.
+/// Components are clamped to this magnitude, so that all sums of squares are finite.
 pub(super) const NUMBER_MAX: f32 = 1e14;
 const ROUNDS: usize = 2;
 
@@ -22,10 +23,10 @@ impl Partitions {
     }
 }
 
-/// Random signs and the butterflies of a Hadamard transform, in turns.
+/// Alternating rounds of random sign flips and Hadamard transforms.
 pub(super) struct Rotation {
     index: Partitions,
-    /// For each round and dimension: its sign, times what keeps the length through the butterflies.
+    /// For each round and dimension: the sign, times the transform's normalization factor.
     factors: Vec<f32>,
     steps: u32,
     scratch: Vec<f32>,
@@ -46,7 +47,7 @@ impl Rotation {
         Rotation { index, factors, steps, scratch: vec![0.0; len] }
     }
 
-    /// The point of a vector that is in the index.
+    /// Reads an indexed vector and returns its point.
     pub(super) fn read(
         &mut self,
         tree: &Tree<'_>,
@@ -85,7 +86,8 @@ impl Rotation {
     }
 }
 
-/// Makes all numbers finite, and the length 1 for cosines. A vector without a distance goes far away from all others.
+/// Makes all components finite, and normalizes the vector for the cosine metric. A vector with
+/// undefined distances is placed far from all others.
 fn tame(vector: &mut [f32], metric: Metric) {
     let square = dot(vector, vector);
     match metric {
@@ -104,7 +106,8 @@ fn tame(vector: &mut [f32], metric: Metric) {
     }
 }
 
-/// Four dimensions go together, as in a register. This order of the results needs no power of two.
+/// One butterfly pass over groups of four dimensions, as in a SIMD register. With this output
+/// order, the length need not be a power of two.
 fn butterflies(from: &[[f32; 4]], to: &mut [[f32; 4]]) {
     let (low, high) = from.split_at(from.len() / 2);
     for ((pair, a), b) in to.as_chunks_mut().0.iter_mut().zip(low).zip(high) {

@@ -10,43 +10,47 @@ use super::{Metric, Partitions, VectorId};
 
 /// The effort that gives a recall above 0.95 for embeddings of texts.
 pub(crate) const EFFORT_USUAL: u64 = 100;
-/// The usual effort reads so many codes for the ten nearest, times the square root of all.
+/// At the default effort, a top-10 search scans this many codes times the square root of the vector
+/// count.
 const CODES_A_ROOT: f64 = 32.0;
-/// The standard deviations by which it allows an estimate to be too high.
+/// Allowed overestimate at the default effort, in standard deviations.
 const DEVIATIONS: f32 = 1.8;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Query<'q> {
     pub(crate) vector: &'q [f32],
-    /// How many numbers are wanted.
+    /// Number of results wanted.
     pub(crate) count: u64,
-    /// Four times the effort reads twice the codes, and trusts them less.
+    /// Search effort. Quadrupling it doubles the codes scanned and widens the error margin.
     pub(crate) effort: u64,
-    /// About the Euclidean distance between a vector of the source and the one that the caller ranks by.
+    /// Approximate Euclidean distance between a source vector and the one that the caller reranks
+    /// by.
     pub(crate) blur: f32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Candidate {
     pub(crate) number: u32,
-    /// Its distance is very likely no less than this.
+    /// High-confidence lower bound on the distance.
     pub(crate) least: f32,
-    /// ... and likely no more than this.
+    /// Likely upper bound on the distance.
     most: f32,
 }
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Found {
-    /// In the order of `least`, each number once. There are as many as were wanted, or all that the filter takes.
+    /// Sorted by `least`, without duplicates. Has at least the requested count, or all that pass
+    /// the filter.
     pub(crate) candidates: Vec<Candidate>,
-    /// The codes that were read.
+    /// Number of codes scanned.
     pub(crate) scanned: u64,
-    /// The index cannot tell the vectors around the query apart: they differ by less than the blur, or are too long.
+    /// The index cannot distinguish the vectors near the query: they differ by less than `blur`, or
+    /// their norms are too large.
     pub(crate) is_blurred: bool,
 }
 
 impl Query<'_> {
-    /// The codes that are read of so many, if the filter takes this share of them.
+    /// Returns how many codes to scan out of `vectors`, if the fraction `share` passes the filter.
     pub(crate) fn codes(&self, vectors: u64, share: f64) -> u64 {
         let tens = (self.count as f64 / 10.0).max(1.0);
         (CODES_A_ROOT * (vectors as f64 * self.times_usual() * tens.sqrt() / share).sqrt()) as u64
@@ -70,7 +74,7 @@ struct Shortlist {
     limit: f32,
     /// The length at which the limit is computed again.
     prune_at: usize,
-    /// Some number may stand in the list twice.
+    /// The list may contain duplicate numbers.
     has_parts: bool,
 }
 
@@ -105,8 +109,8 @@ impl Shortlist {
 }
 
 impl Partitions {
-    /// The candidates for a query among the numbers that `filter` takes. The filter is asked only about those that are
-    /// near enough. The more it refuses, the farther the search goes.
+    /// Returns the candidates for a query that pass `filter`. The filter is only called for vectors
+    /// that are near enough. The more it rejects, the wider the search.
     pub(crate) fn candidates(
         self,
         tree: &Tree<'_>,

@@ -1,6 +1,8 @@
-//! Splits a full partition. Two new centres move the borders around them, so members cross those in both directions.
+//! Splits a full partition. The two new centroids shift the boundaries, so members are reassigned
+//! to and from neighbouring partitions.
 //!
-//! No such move fills or empties a partition. So a split causes at most one other, of a partition on the next level.
+//! Reassignment never fills or empties a partition, so a split triggers at most one more, on the
+//! next level.
 
 use cairn_store::Result;
 
@@ -10,9 +12,10 @@ use super::layout::Partition;
 use super::point::squared_distance;
 use super::write::Writer;
 
-/// The partitions around a split whose members may change.
+/// Number of nearby partitions considered for reassignment.
 const NEIGHBOURS: usize = 32;
-/// A member's vector is read if its code misses a new partition by less than so many standard deviations.
+/// A member's vector is read if its estimate is within this many standard deviations of favouring a
+/// new partition.
 const DEVIATIONS: f32 = 0.5;
 
 impl Writer<'_, '_> {
@@ -45,7 +48,7 @@ impl Writer<'_, '_> {
         self.link(level + 1, &halves, middle)
     }
 
-    /// The nearest of `others` that has room, if it is nearer to a point than `own`.
+    /// Returns the nearest of `others` with spare capacity, if it is nearer to `point` than `own`.
     fn nearer<'p>(
         &self,
         point: &[f32],
@@ -59,7 +62,8 @@ impl Writer<'_, '_> {
         (distance < to_own).then_some(nearest)
     }
 
-    /// Moves members of the partitions around to the new ones. Their codes tell which vectors are worth reading.
+    /// Reassigns members of neighbouring partitions to the new ones. The codes determine which
+    /// vectors are worth reading.
     fn attract(
         &mut self,
         level: u8,
@@ -94,7 +98,7 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    /// Enters both halves on the level above them. The first has the number of the partition that was split.
+    /// Inserts both halves into the parent level. The first reuses the ID of the split partition.
     fn link(
         &mut self,
         level: u8,

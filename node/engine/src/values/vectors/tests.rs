@@ -1,4 +1,4 @@
-//! The index against a look at all vectors.
+//! Tests the index against brute-force search.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +48,8 @@ fn elements(edit: &Edit<'_>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     Ok(all)
 }
 
-/// How many of the ten nearest of ten queries are candidates, among one in `nth` of the numbers.
+/// Counts the true top-10 neighbours found over ten queries, with a filter that accepts every `nth`
+/// number.
 fn recall(index: Partitions, tree: &Tree<'_>, live: &[u32], nth: u32) -> Result<usize> {
     let mut hits = 0;
     for seed in 0..10 {
@@ -180,7 +181,7 @@ fn damaged_elements_are_errors_and_no_panics() {
             edit.remove_named_between(b"v", b"w")?;
             sound.iter().try_for_each(|(name, value)| edit.put_named(name, value).map(drop))?;
         }
-        // Unused lanes mean nothing.
+        // Corruption in unused lanes is harmless and goes undetected.
         assert!(noticed > 60, "{noticed}");
         Ok(())
     });

@@ -1,7 +1,7 @@
-//! The partitions of a level, about in the order of their distance from a point. A walk that goes on meets all of them.
+//! Iterates over all partitions of a level, roughly in order of distance from a point.
 //!
-//! A partition is first estimated by its code in its parent, then measured by its centre, and then given out. Each stage
-//! stays well ahead of the next.
+//! A partition's distance is first estimated from its code in the parent, then measured from its
+//! centroid, and then the partition is yielded. Each stage runs well ahead of the next.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,20 +11,20 @@ use cairn_store::Result;
 use super::block::Probe;
 use super::layout::{PartitionId, Reader, Stored};
 
-/// Partitions that are estimated before the first is given out, and for each further one.
+/// Partitions estimated before the first is yielded, and for each further one.
 const ESTIMATED_FIRST: usize = 1536;
 const ESTIMATED_EACH: usize = 24;
-/// Partitions that are measured before the first is given out.
+/// Partitions measured before the first is yielded.
 const MEASURED_FIRST: usize = 10;
 
-/// Partitions with their ranks, the lowest first. Both lie in one word that has their order.
+/// Min-heap of partitions by rank. Rank and ID are packed into one order-preserving word.
 #[derive(Default)]
 struct Queue {
     heap: BinaryHeap<Reverse<i64>>,
     pushed: usize,
 }
 
-/// Turns the bits of an f32 into a number of the same order, and back.
+/// Maps the bits of an f32 to an integer with the same ordering. It is its own inverse.
 fn ordered(bits: i32) -> i32 {
     bits ^ (bits >> 31 & i32::MAX)
 }
@@ -46,7 +46,7 @@ impl Queue {
 struct Level<'w> {
     estimated: Queue,
     opened: Vec<Stored<'w>>,
-    /// Its numbers are places in `opened`.
+    /// Holds indexes into `opened`.
     measured: Queue,
     given: usize,
 }

@@ -1,4 +1,4 @@
-//! Inserts and removals. They keep each partition but the root between its least and its most members.
+//! Insertion and removal. Every partition except the root stays within its size limits.
 
 use cairn_store::{Edit, Result};
 
@@ -9,7 +9,7 @@ use super::walk::Walk;
 use super::{Member, Partitions, Source, VectorId, damaged};
 
 impl Partitions {
-    /// Adds a vector that is not in the index. `source` has it already.
+    /// Adds a new vector, which `source` must already provide.
     pub(crate) fn insert(
         self,
         edit: &mut Edit<'_>,
@@ -28,7 +28,7 @@ impl Partitions {
         self.put_state(writer.edit, writer.state)
     }
 
-    /// Takes a vector out, and says whether it was there. `source` is asked only for others.
+    /// Removes a vector and returns whether it existed. `source` is only called for other vectors.
     pub(crate) fn remove(
         self,
         edit: &mut Edit<'_>,
@@ -45,18 +45,19 @@ impl Partitions {
         self.put_state(writer.edit, writer.state).map(|()| true)
     }
 
-    /// About the content that an insert adds if it makes a partition. The mean is a hundredth of that.
+    /// Estimates the bytes added by an insert that creates a partition. The average insert adds a
+    /// hundredth of that.
     pub(crate) fn added_bytes(self) -> u64 {
         6 * block_bytes(self.width()) as u64
     }
 
-    /// About the bytes of the pool that a write copies, with its share of a split.
+    /// Estimates the pool bytes copied by a write, including the amortized cost of splits.
     pub(crate) fn copied_bytes(self) -> u64 {
         (16 << 10) + 3 * block_bytes(self.width()) as u64
     }
 }
 
-/// A write that is under way.
+/// State of one insertion or removal.
 pub(super) struct Writer<'w, 's> {
     pub(super) index: Partitions,
     pub(super) edit: &'w mut Edit<'s>,
@@ -148,7 +149,8 @@ impl<'w, 's> Writer<'w, 's> {
         self.index.put_home(self.edit, level, member, None).map(|()| home)
     }
 
-    /// Merges a small partition into those around it. A root with one child makes way for that child.
+    /// Merges an undersized partition into its neighbours. A root with one child is replaced by
+    /// that child.
     fn dissolve_if_small(&mut self, level: u8, small: Partition) -> Result<()> {
         if level == self.state.top {
             if let Some(child) = small.members().next().filter(|_| level > 0 && small.len == 1) {

@@ -1,4 +1,4 @@
-//! Changing sorted sets.
+//! Sorted set mutation.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ pub(crate) struct Draft<'e, 's> {
     form: Form<'e, 's>,
     limit: Listpack,
     pub(crate) encoding: Encoding,
-    /// It has got another one.
+    /// The encoding has changed.
     pub(crate) recoded: bool,
     /// Members have changed.
     pub(crate) changed: bool,
@@ -39,14 +39,14 @@ impl<'e, 's> Draft<'e, 's> {
         })
     }
 
-    /// Takes note that so many members may come: Redis changes the encoding at once.
+    /// Converts the encoding up front if `members` exceeds the listpack limit, as Redis does.
     pub(crate) fn expect(&mut self, members: usize) {
         if members as u64 > self.limit.entries {
             self.recode();
         }
     }
 
-    /// Gives a member a score; `is_new` says whether it is a member yet.
+    /// Sets a member's score. `is_new` must be true exactly if the member does not exist yet.
     pub(crate) fn put(&mut self, name: &[u8], score: f64, is_new: bool) -> Result<(), Stop> {
         if is_new && (self.limit.is_long(name) || self.view()?.len() >= self.limit.entries) {
             self.recode();
@@ -60,7 +60,7 @@ impl<'e, 's> Draft<'e, 's> {
         Ok(())
     }
 
-    /// Takes a member out; returns whether it was one.
+    /// Removes a member and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Stop> {
         let removed = match &mut self.form {
             Form::Packed(buf) => remove_packed(buf, name)?,
@@ -70,7 +70,7 @@ impl<'e, 's> Draft<'e, 's> {
         Ok(removed)
     }
 
-    /// Takes out the members of a span that lies within the set.
+    /// Removes the members in `span`, which must be in bounds.
     pub(crate) fn remove_span(&mut self, span: Range<u64>) -> Result<(), Stop> {
         if span.is_empty() {
             return Ok(());
@@ -93,7 +93,7 @@ impl<'e, 's> Draft<'e, 's> {
     }
 }
 
-/// Members are taken out of a tree so many at a time: their names are copied before.
+/// Batch size for removal from a tree. Each batch's names are copied first.
 const REMOVED_AT_ONCE: u64 = 1024;
 
 fn remove_from_tree(edit: &mut Edit<'_>, span: Range<u64>) -> Result<(), Stop> {
@@ -149,7 +149,7 @@ fn remove_packed(buf: &mut PackedBuf, name: &[u8]) -> Result<bool, Damage> {
     }
 }
 
-/// The most that a member adds to the content of a tree.
+/// Returns the maximum accounted size of a member in a tree.
 pub(crate) fn member_cost(name: &[u8]) -> u64 {
     Store::ranked_cost(name.len())
 }
@@ -162,9 +162,9 @@ pub(crate) fn put_all(edit: &mut Edit<'_>, members: &[Member]) -> Outcome {
     Ok(())
 }
 
-/// The packed form of members in order, if they fit into one.
+/// Packs sorted members, or returns `None` if they do not fit.
 pub(crate) fn pack(members: &[Member]) -> Option<PackedBuf> {
-    // Without this, a large set would be packed as far as it goes first.
+    // Check the size first, to avoid partially packing a large set.
     let mut left = PACKED_BYTES_MAX;
     for (name, _) in members {
         left = left.checked_sub(entry_bytes(name.len()) + entry_bytes(SCORE_BYTES))?;

@@ -1,11 +1,9 @@
-//! Sorted sets: members in the order of their scores, those of one score in the order of their
-//! bytes.
+//! Sorted sets: members ordered by score, then lexicographically.
 //!
-//! A small one is packed (member and score in turn, in order; a score is the eight bytes of its
-//! double), a large one is a tree by name and a counted one by score. Handlers see ranks, spans of
-//! ranks and members, never the form. The encoding is a name that sticks to the value as in Redis;
-//! as there, a set that reports `listpack` does not know a negative zero, one that reports
-//! `skiplist` does.
+//! A small set is packed as alternating members and 8-byte scores, in order. A large set has a tree
+//! by member and a counted tree by score. Handlers work with ranks and members and never see the
+//! representation. The reported encoding is a sticky label, as in Redis: `listpack` turns negative
+//! zero into zero, while `skiplist` preserves it.
 
 mod edit;
 mod range;
@@ -25,21 +23,22 @@ use crate::base::failure::{Failure, Outcome};
 pub(crate) use edit::{Draft, Form, member_cost, pack, put_all};
 pub(crate) use range::{LexEnd, LexRange, ScoreEnd, ScoreRange};
 
-/// A member and its score, apart from any set.
+/// An owned member and its score.
 pub(crate) type Member = (Vec<u8>, f64);
 
 const SCORE_BYTES: usize = 8;
-/// Members up to which a set with several scores is searched by name as a listpack is.
+/// Up to this size, lex ranges use a linear search, which matches a Redis listpack when scores
+/// differ.
 const SEARCHED_MEMBERS_MAX: u64 = 128;
 
-/// A sorted set, to read.
+/// A read-only view of a sorted set.
 pub(crate) enum ZSet<'a> {
     Packed(Packed<'a>),
     Tree(Tree<'a>),
 }
 
 impl<'a> ZSet<'a> {
-    /// The sorted set at a key; any other type is refused.
+    /// Opens the sorted set in `record`. Fails with WRONGTYPE for other types.
     pub(crate) fn of(view: &View<'a>, record: &Record<'a>) -> Outcome<ZSet<'a>> {
         require(record)?;
         Ok(match view.tree(record) {
@@ -48,7 +47,7 @@ impl<'a> ZSet<'a> {
         })
     }
 
-    /// Members.
+    /// Returns the number of members.
     pub(crate) fn len(&self) -> u64 {
         match self {
             ZSet::Packed(packed) => packed.len() as u64 / 2,
@@ -106,10 +105,10 @@ impl<'a> ZSet<'a> {
         Ok(from..to.max(from))
     }
 
-    /// The ranks of the members that lie in the range.
+    /// Returns the ranks of the members in a lex range.
     ///
-    /// What is asked of a set with several scores is up to the server. A small one answers what a
-    /// listpack of Redis does, which depends on the end it starts from.
+    /// The result is unspecified if scores differ. Small sets match a Redis listpack, where it
+    /// depends on the direction.
     pub(crate) fn span_by_name(&self, range: &LexRange<'_>, reverse: bool) -> Outcome<Range<u64>> {
         if range.is_empty() {
             return Ok(0..0);
@@ -120,8 +119,8 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// As a listpack of Redis is searched: from one end for the first member before the far end of
-    /// the range, then on for as long as members lie in it.
+    /// Searches like a Redis listpack: skips members from one end until the range starts, then
+    /// continues until it ends.
     fn searched_span_by_name(&self, range: &LexRange<'_>, reverse: bool) -> Outcome<Range<u64>> {
         let mut sides = Vec::with_capacity(self.len() as usize);
         self.visit(0..self.len(), false, &mut |name, _| {
@@ -147,8 +146,8 @@ impl<'a> ZSet<'a> {
         Ok(span.start as u64..span.end as u64)
     }
 
-    /// Visits the members of a span that lies within the set, from its lowest rank or, with
-    /// `reverse`, from its highest.
+    /// Visits the members in `span`, which must be in bounds, in ascending order or descending if
+    /// `reverse`.
     pub(crate) fn visit(
         &self,
         span: Range<u64>,
@@ -171,7 +170,7 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// Visits all members in their order, until `each` says `false`.
+    /// Visits all members in order until `each` returns `false`.
     pub(crate) fn for_each(&self, each: &mut dyn FnMut(&[u8], f64) -> Outcome<bool>) -> Outcome {
         match self {
             ZSet::Packed(packed) => {
@@ -194,7 +193,8 @@ impl<'a> ZSet<'a> {
         }
     }
 
-    /// Visits those members of a span for whose score `choose` has something, until `each` says `false`.
+    /// Visits the members in `span` for whose score `choose` returns `Some`, until `each` returns
+    /// `false`.
     pub(crate) fn chosen<T>(
         &self,
         span: Range<u64>,
@@ -214,8 +214,8 @@ impl<'a> ZSet<'a> {
         Ok(())
     }
 
-    /// One step of an iteration from `cursor`: looks at about `count` members, and returns where to
-    /// go on, 0 at the end. A packed set is visited whole.
+    /// Visits about `count` members from `cursor` and returns the next cursor, or 0 at the end. A
+    /// packed set is visited in one call.
     pub(crate) fn scan(
         &self,
         cursor: u64,
@@ -235,7 +235,7 @@ impl<'a> ZSet<'a> {
     }
 }
 
-/// Refuses keys that hold something else.
+/// Fails with WRONGTYPE unless the record is a sorted set.
 fn require(record: &Record<'_>) -> Outcome {
     if record.ty() == Type::ZSet { Ok(()) } else { Err(WireError::WrongType.into()) }
 }
@@ -247,7 +247,7 @@ pub(crate) fn copy_of(set: &ZSet<'_>) -> Outcome<Vec<Member>> {
     Ok(members)
 }
 
-/// The encoding of a sorted set made of this many members, the longest of this length.
+/// Returns the encoding for a set of `len` members, the longest of which has `longest` bytes.
 pub(crate) fn encoding_of(limit: Listpack, len: u64, longest: usize) -> Encoding {
     if len <= limit.entries && longest as u64 <= limit.value_bytes {
         Encoding::Listpack
@@ -256,14 +256,13 @@ pub(crate) fn encoding_of(limit: Listpack, len: u64, longest: usize) -> Encoding
     }
 }
 
-/// The score that a set of this encoding keeps: a listpack keeps integers as such, and there is
-/// only one integer zero.
+/// Returns the score as stored under `encoding`. A listpack stores whole numbers as integers, so -0
+/// becomes 0.
 pub(crate) fn kept_score(score: f64, encoding: Encoding) -> f64 {
     if encoding == Encoding::Listpack { score + 0.0 } else { score }
 }
 
-/// Appends the text that ZSCAN shows for a score: what stands in a listpack, or what a skiplist's
-/// double is printed as.
+/// Appends a score as ZSCAN formats it, which depends on the encoding.
 pub(crate) fn push_scanned_score(out: &mut Vec<u8>, score: f64, encoding: Encoding) {
     if encoding == Encoding::Listpack {
         push_f64(out, score)
@@ -277,7 +276,7 @@ fn order(a: (f64, &[u8]), b: (f64, &[u8])) -> Ordering {
     a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal).then_with(|| a.1.cmp(b.1))
 }
 
-/// Puts members into the order of sorted sets.
+/// Sorts by score, then by member.
 pub(crate) fn sort(members: &mut [Member]) {
     members.sort_by(|a, b| {
         cairn_protocol::fuel::burn(1);
@@ -293,7 +292,7 @@ impl<'p> Pairs<'p> {
         Pairs(packed.iter())
     }
 
-    /// The place of the pair that comes next.
+    /// Returns the position of the next pair.
     fn spot(&self) -> Spot {
         self.0.spot()
     }

@@ -1,20 +1,20 @@
-//! Ranges of scores and of members, as clients write them.
+//! Score and lex range arguments.
 
 use cairn_protocol::WireError;
 use cairn_protocol::number::parse_f64_as_c;
 
-/// Scores between two ends.
+/// A score range.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ScoreRange {
     pub(crate) min: ScoreEnd,
     pub(crate) max: ScoreEnd,
 }
 
-/// An end of a range of scores; never NaN.
+/// A bound of a score range. Never NaN.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ScoreEnd {
     pub(crate) score: f64,
-    /// The score itself is outside.
+    /// Whether the bound itself is excluded.
     pub(crate) exclusive: bool,
 }
 
@@ -27,12 +27,12 @@ impl ScoreRange {
         }
     }
 
-    /// Whether the score lies before the range.
+    /// Whether the whole range is above `score`.
     pub(crate) fn is_above(&self, score: f64) -> bool {
         score < self.min.score || (self.min.exclusive && score == self.min.score)
     }
 
-    /// Whether the score lies behind the range.
+    /// Whether the whole range is below `score`.
     pub(crate) fn is_below(&self, score: f64) -> bool {
         score > self.max.score || (self.max.exclusive && score == self.max.score)
     }
@@ -48,23 +48,23 @@ impl ScoreEnd {
     }
 }
 
-/// Members between two ends, for sets whose members all have the same score.
+/// A lex range, for sets whose members all have the same score.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LexRange<'a> {
     pub(crate) min: LexEnd<'a>,
     pub(crate) max: LexEnd<'a>,
 }
 
-/// An end of a range of members.
+/// A bound of a lex range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LexEnd<'a> {
     /// Before every member.
     Lowest,
-    /// At this member, which is inside.
+    /// Inclusive bound.
     At(&'a [u8]),
-    /// At this member, which is outside.
+    /// Exclusive bound.
     Beside(&'a [u8]),
-    /// Behind every member.
+    /// After every member.
     Highest,
 }
 
@@ -77,7 +77,7 @@ impl<'a> LexRange<'a> {
         }
     }
 
-    /// Whether the member lies before the range.
+    /// Whether the whole range is above `member`.
     pub(crate) fn is_above(&self, member: &[u8]) -> bool {
         match self.min {
             LexEnd::Lowest => false,
@@ -87,7 +87,7 @@ impl<'a> LexRange<'a> {
         }
     }
 
-    /// Whether the member lies behind the range.
+    /// Whether the whole range is below `member`.
     pub(crate) fn is_below(&self, member: &[u8]) -> bool {
         match self.max {
             LexEnd::Lowest => true,
@@ -97,7 +97,7 @@ impl<'a> LexRange<'a> {
         }
     }
 
-    /// Whether no member at all can lie inside.
+    /// Whether the range can match no member.
     pub(crate) fn is_empty(&self) -> bool {
         use LexEnd::{At, Beside, Highest, Lowest};
         match (self.min, self.max) {
@@ -112,7 +112,7 @@ impl<'a> LexRange<'a> {
 impl<'a> LexEnd<'a> {
     fn parse(text: &'a [u8]) -> Option<LexEnd<'a>> {
         match text {
-            // Redis takes a NUL for the end of the text here.
+            // Redis treats the text as NUL-terminated here.
             [b'-'] | [b'-', 0, ..] => Some(LexEnd::Lowest),
             [b'+'] | [b'+', 0, ..] => Some(LexEnd::Highest),
             [b'[', member @ ..] => Some(LexEnd::At(member)),

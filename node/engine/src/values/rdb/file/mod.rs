@@ -1,19 +1,19 @@
-//! RDB files: what stands around their keys and values.
+//! RDB file framing.
 //!
 //! ```text
-//! "REDIS", version as four digits | parts | 255, CRC-64 u64 of all before it (0: none was taken)
-//! part: 250 name, value: about whoever wrote it; `lua`, the code of a script that replicas are to know
-//!                                                     | 251 keys, keys with a deadline: how many come
-//!       254 database                                  | 244 slot, keys, keys with a deadline
-//!       245 code of a library of functions            | 247 data of a module
-//!       242 a template of hashes                      | 243 data of modules about the key that comes next
-//!       253 deadline i32, in seconds | 252 deadline u64, in milliseconds | 248 seconds idle | 249 uses u8,
-//!           these of the key that comes next
-//!       kind u8 | key | value
+//! "REDIS", four-digit version | records | 255, CRC-64 u64 of all preceding bytes (0: no checksum)
+//! record: 250 aux field: name, value (`lua`: a script for replicas)
+//!         251 key count, volatile key count    | 254 database
+//!         244 slot, key count, volatile key count
+//!         245 function library code            | 247 module aux data
+//!         242 hash template                    | 243 module metadata for the next key
+//!         for the next key: 253 expiry time i32, in seconds | 252 expiry time u64, in milliseconds
+//!             | 248 idle seconds | 249 LFU counter u8
+//!         RDB type u8 | key | value
 //! ```
 //!
-//! [`FileReader`] hands on each value as it stands there, for RESTORE to read; [`FileWriter`] makes files
-//! that Redis since 7.0 loads. Neither knows where the bytes come from and go.
+//! [`FileReader`] yields values for RESTORE to decode. [`FileWriter`] produces files that Redis 7.0
+//! and later can load. Neither does I/O itself.
 
 use cairn_protocol::number::parse_u64;
 
@@ -27,22 +27,24 @@ use super::{Crc64, Refused, Source, array, newer, payload, read_length, read_str
 mod tests;
 
 const MAGIC: &[u8; 5] = b"REDIS";
-/// The front of files of Valkey since 9.0, in the place of "REDIS" and a version.
+/// File header of Valkey 9.0 and later, which replaces "REDIS" and the version.
 const VALKEY: &[u8; 9] = b"VALKEY080";
-/// The field that has the name of the next database. Redis passes over fields that it does not know.
+/// Aux field with the name of the next database. Redis ignores unknown aux fields.
 const DATABASE_NAME: &[u8] = b"cairn-db-name";
-/// The field that has Cairn's own number of the next database, where the file has another one for Redis.
+/// Aux field with Cairn's number for the next database, if it differs from the one written for
+/// Redis.
 const DATABASE_NUMBER: &[u8] = b"cairn-db-number";
-/// The field that has a library of the tenant that was named last. Redis has one namespace for all libraries.
+/// Aux field with a function library of the last named tenant. Redis has a single namespace for all
+/// libraries.
 const TENANT_LIBRARY: &[u8] = b"cairn-library";
-/// From this version on there is a checksum.
+/// First RDB version with a checksum.
 const SUMMED_SINCE: u32 = 5;
 
-/// No kind of a value is as high.
+/// All RDB value types are below this.
 const FIRST_OPCODE: u8 = 240;
 const TEMPLATE: u8 = 242;
 const SLOT: u8 = 244;
-/// What stands before the code of a library.
+/// Opcode of a function library.
 pub const LIBRARY: u8 = 245;
 const EARLY_LIBRARY: u8 = 246;
 const MODULE_DATA: u8 = 247;
@@ -55,73 +57,73 @@ const DEADLINE_SECONDS: u8 = 253;
 const DATABASE: u8 = 254;
 const END: u8 = 255;
 
-/// The name under which a script stands among what is said of the writer.
+/// Aux field with a Lua script.
 const SCRIPT: &[u8; 3] = b"lua";
 
-/// A value that is passed on while it is longer than this would need more than any request may have.
+/// A larger value would not fit in a request.
 const VALUE_BYTES_MAX: usize = 512 << 20;
 
-/// What is kept for the next string to be unpacked in.
+/// Maximum capacity of the decompression buffer that is retained between items.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
-/// What stands in a file for somebody to keep.
+/// An item read from an RDB file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Item {
-    /// The name of the next database's family. Its number holds only where the file was written.
+    /// The name of the next database's family. Its number is only valid where the file was written.
     DatabaseName(Vec<u8>),
     /// A key and its value.
     Key(FileKey),
-    /// The code of a library of functions.
+    /// The code of a function library.
     Library(Vec<u8>),
-    /// The code of a script, which servers before Redis 7 have their replicas know.
+    /// A Lua script. Redis before 7 includes these for replicas.
     Script(Vec<u8>),
-    /// Data that a module keeps beside all keys, which are passed over: its name.
+    /// The name of a module whose aux data was skipped.
     ModuleData(String),
-    /// RediSearch's definitions of indexes, which are passed over: their names.
+    /// The names of RediSearch indexes whose definitions were skipped.
     Indexes(Vec<Vec<u8>>),
-    /// So many keys come in this database.
+    /// Size hint for the current database.
     Sizes {
-        /// All of them.
+        /// Total number of keys.
         keys: u64,
     },
 }
 
-/// A key as it stands in a file.
+/// A key read from an RDB file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FileKey {
-    /// Its database.
+    /// The database number.
     pub db: u64,
-    /// Its name.
+    /// The key name.
     pub name: Vec<u8>,
-    /// When it expires, in milliseconds since 1970.
+    /// Expiry time in Unix milliseconds.
     pub deadline_ms: Option<u64>,
-    /// What it holds.
+    /// The value.
     pub value: FileValue,
 }
 
-/// A value as it stands in a file.
+/// A value read from an RDB file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FileValue {
-    /// A string, unpacked.
+    /// A decompressed string.
     String(Vec<u8>),
-    /// Anything else, for RESTORE.
+    /// A RESTORE payload, for any other supported type.
     Payload(Vec<u8>),
-    /// Of a module's type; which module. It was passed over.
+    /// A skipped module value, with the module's name.
     Module(String),
-    /// An array of Redis 8.8. It was passed over.
+    /// A skipped Redis 8.8 array.
     Array,
-    /// It was passed over, for no request could hold it: how many bytes it has.
+    /// A value skipped as too large for a request, with its size in bytes.
     TooLong(u64),
 }
 
-/// Why a file cannot be read on.
+/// A fatal error in reading an RDB file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileError {
-    /// What is wrong.
+    /// The error message.
     pub what: String,
-    /// The byte at which that begins.
+    /// Byte offset of the error.
     pub at: u64,
-    /// Whether the source has ended there.
+    /// Whether the file is truncated there.
     pub is_cut: bool,
 }
 
@@ -131,14 +133,14 @@ impl std::fmt::Display for FileError {
     }
 }
 
-/// A source that counts and sums what is taken of it, and keeps what somebody else is to read.
+/// A source that counts and checksums the bytes read, and can capture them.
 struct Tap<S> {
     source: S,
     at: u64,
     sum: Crc64,
     is_summed: bool,
     has_ended: bool,
-    /// What is kept, and how much there was.
+    /// The captured bytes, and their total length including any beyond the limit.
     kept: Option<(Vec<u8>, u64)>,
 }
 
@@ -162,24 +164,24 @@ impl<S: Source> Source for Tap<S> {
     }
 }
 
-/// Reads a file, in order, once.
+/// Reads an RDB file in a single sequential pass.
 pub struct FileReader<S> {
     source: Tap<S>,
     version: u32,
-    /// Its kinds are Valkey's.
+    /// Whether the file uses Valkey's type numbering.
     is_valkey: bool,
     db: u64,
     is_over: bool,
     templates: Templates,
-    /// For strings that are packed.
+    /// Decompression buffer.
     scratch: Vec<u8>,
 }
 
 impl<S: Source> FileReader<S> {
-    /// Reads what a file begins with.
+    /// Reads the file header.
     ///
     /// # Errors
-    /// [`FileError`]: it is no such file, or of a version that is not known.
+    /// [`FileError`] if this is not an RDB file or its version is unsupported.
     pub fn open(source: S) -> Result<FileReader<S>, FileError> {
         let (sum, kept) = (Crc64::default(), None);
         let mut source = Tap { source, at: 0, sum, is_summed: true, has_ended: false, kept };
@@ -232,7 +234,7 @@ impl<S: Source> FileReader<S> {
         self.source.at
     }
 
-    /// The source, for what follows the file.
+    /// Returns the source, for reading any data after the file.
     pub fn into_source(self) -> S {
         self.source.source
     }
@@ -242,10 +244,10 @@ impl<S: Source> FileReader<S> {
         &self.source.source
     }
 
-    /// What comes next; `None` at the end, when all of it was read and the checksum fits.
+    /// Returns the next item, or `None` at the end of the file once the checksum is verified.
     ///
     /// # Errors
-    /// [`FileError`]: it is damaged, or ends before its end.
+    /// [`FileError`] if the file is corrupt or truncated.
     pub fn next_item(&mut self) -> Result<Option<Item>, FileError> {
         if self.is_over {
             return Ok(None);
@@ -319,7 +321,7 @@ impl<S: Source> FileReader<S> {
                 }
                 MODULE_DATA => {
                     let module = Module::read(source)?;
-                    // When it is to be loaded, and of what sort that is.
+                    // Skip `when_opcode` and `when`.
                     read_length(source)?;
                     read_length(source)?;
                     match module.read_data(source)? {
@@ -328,7 +330,7 @@ impl<S: Source> FileReader<S> {
                         Data::Other => return Ok(Some(Item::ModuleData(module.name))),
                     }
                 }
-                // What is known of a key's use does not travel.
+                // LRU and LFU data is not imported.
                 IDLE => drop(read_length(source)?),
                 USES => drop(byte(source)?),
                 DEADLINE_MS => {
@@ -365,9 +367,9 @@ impl<S: Source> FileReader<S> {
     }
 }
 
-/// Why reading has ended.
+/// An error in reading an item.
 enum Wrong {
-    /// What stands there is not what should.
+    /// The data is invalid.
     Malformed,
     Said(String),
 }
@@ -378,7 +380,7 @@ impl From<Refused> for Wrong {
     }
 }
 
-/// A value's kind and bytes as a payload, unless no request could hold that.
+/// Turns a type byte and value into a payload, unless it is too large for a request.
 fn sealed(content: Vec<u8>) -> FileValue {
     match content.len() + payload::FOOTER_BYTES {
         len if len > VALUE_BYTES_MAX => FileValue::TooLong(len as u64),
@@ -394,7 +396,7 @@ fn read_file_value<S: Source>(
 ) -> Result<FileValue, Wrong> {
     match kind {
         write::STRING => Ok(FileValue::String(read_string(source, scratch)?.to_vec())),
-        // Its content has no end that anybody else could find.
+        // This format has no end marker, so only the module could skip it.
         6 => Err(Wrong::Said(format!(
             "the key '{}' is of a module's type as only a candidate of Redis 4.0 wrote it",
             name.escape_ascii()
@@ -443,19 +445,19 @@ fn read_file_value<S: Source>(
     }
 }
 
-/// Makes the bytes of a file: what each call appends follows what the one before did.
+/// Encodes an RDB file incrementally. The file is the concatenated output of all calls.
 #[derive(Debug, Default)]
 pub struct FileWriter {
     sum: Crc64,
 }
 
 impl FileWriter {
-    /// Begins a file; `about` names whoever writes it.
+    /// Writes the file header, with `about` as aux fields.
     pub fn begin(about: &[(&str, &str)], out: &mut Vec<u8>) -> FileWriter {
         FileWriter::begin_version(payload::VERSION, about, out)
     }
 
-    /// The same with a later version of the format.
+    /// Writes the file header with the given RDB version.
     pub fn begin_version(version: u16, about: &[(&str, &str)], out: &mut Vec<u8>) -> FileWriter {
         let mut writer = FileWriter::default();
         writer.put(out, |out| {
@@ -470,7 +472,7 @@ impl FileWriter {
         writer
     }
 
-    /// Appends a library of functions; all of them come before the first database.
+    /// Appends a function library. Libraries must precede the first database.
     pub fn library(&mut self, code: &[u8], out: &mut Vec<u8>) {
         self.put(out, |out| {
             out.push(LIBRARY);
@@ -478,12 +480,12 @@ impl FileWriter {
         });
     }
 
-    /// Says which name the next database's family has.
+    /// Appends the name of the next database's family.
     pub fn database_name(&mut self, name: &[u8], out: &mut Vec<u8>) {
         self.field(DATABASE_NAME, name, out);
     }
 
-    /// Says which number the next database has in Cairn. It follows the name.
+    /// Appends Cairn's number for the next database. Must follow the name.
     pub fn database_number(&mut self, db: u64, out: &mut Vec<u8>) {
         self.field(DATABASE_NUMBER, db.to_string().as_bytes(), out);
     }
@@ -501,7 +503,7 @@ impl FileWriter {
         });
     }
 
-    /// Says that the keys from here on are in that database, and how many of them come.
+    /// Starts database `db`, with its key counts.
     pub fn database(&mut self, db: u64, keys: u64, expires: u64, out: &mut Vec<u8>) {
         self.put(out, |out| {
             out.push(DATABASE);
@@ -512,7 +514,7 @@ impl FileWriter {
         });
     }
 
-    /// Appends what stands before a key's value, whose kind this is.
+    /// Appends a key's expiry time, RDB type and name. The value must follow.
     pub fn key(&mut self, kind: u8, name: &[u8], deadline_ms: Option<u64>, out: &mut Vec<u8>) {
         self.put(out, |out| {
             if let Some(ms) = deadline_ms {
@@ -529,7 +531,7 @@ impl FileWriter {
         self.put(out, |out| out.extend_from_slice(bytes));
     }
 
-    /// Appends the end.
+    /// Appends the end marker and the checksum.
     pub fn end(mut self, out: &mut Vec<u8>) {
         self.put(out, |out| out.push(END));
         out.extend_from_slice(&self.sum.value().to_le_bytes());

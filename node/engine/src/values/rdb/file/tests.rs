@@ -1,11 +1,11 @@
-//! Files of Redis and of our own, whole, cut and damaged.
+//! Tests with valid, truncated and corrupt RDB files from Redis and Cairn.
 
 use super::*;
 use crate::base::seed::Draws;
 use crate::values::rdb::tests::mutated;
 
-/// `SAVE` of redis-server 7.0.15: keys of all types, small and large, in two databases, some with a deadline,
-/// all with an idle time, and a library.
+/// `SAVE` of redis-server 7.0.15: a function library, and small and large keys of all types in two
+/// databases. Some keys have a TTL, and all have an idle time.
 const REDIS: &[u8] = include_bytes!("redis-7.0.rdb");
 
 fn read(bytes: &[u8]) -> (Vec<Item>, Result<(), FileError>) {
@@ -23,7 +23,7 @@ fn read(bytes: &[u8]) -> (Vec<Item>, Result<(), FileError>) {
     }
 }
 
-/// Database, name, deadline, and the string or the kind of each key.
+/// Formats each key's database, name, expiry time, and string value or RDB type.
 fn keys(items: &[Item]) -> Vec<String> {
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let shown = items.iter().filter_map(|item| match item {
@@ -217,7 +217,7 @@ fn what_is_written_is_read() {
 
 #[test]
 fn nothing_is_made_room_for_that_is_only_claimed() {
-    // Without a checksum, so that damage is met where it lies.
+    // Disable the checksum, so that only the parser can detect the corruption.
     let mut sound = REDIS.to_vec();
     let end = sound.len() - 8;
     sound[end..].fill(0);
