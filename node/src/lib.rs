@@ -1,17 +1,18 @@
-//! The cairn node. Its rooms, bottom up; each imports only rooms above it in this list:
+//! The Cairn node. Its layers, lowest first; each imports only those listed before it:
 //!
-//! - [`ops`]: options, counters, logging, the machine, the clock;
-//! - [`transport`]: what one node asks of another, over QUIC or within one process;
-//! - [`raft`]: openraft behind one face; it knows no command and no client;
-//! - [`shard`]: one replica of one shard: from a batch to agreed, durable, applied entries;
-//! - [`routing`]: a client's batch on its way to the leader of its shard, and the replies back;
-//! - [`artifacts`]: files that keys name, on this node and on their way to others;
-//! - [`cluster`]: who this node is, how a cluster is born and joined, what answers the peers;
-//! - [`background`]: what a leader proposes by itself;
+//! - [`ops`]: options, metrics, logging, machine properties, the clock;
+//! - [`transport`]: RPC between nodes, over QUIC or in-process;
+//! - [`raft`]: a facade over openraft, unaware of commands and clients;
+//! - [`shard`]: one replica of one shard: turns batches into committed, durable, applied entries;
+//! - [`routing`]: routes a client's batch to its shard's leader, and the replies back;
+//! - [`artifacts`]: storage and replication of the files that keys reference;
+//! - [`cluster`]: node identity, cluster bootstrap and joining, the peer RPC service;
+//! - [`background`]: maintenance that a leader proposes;
 //! - [`server`]: listeners, connections, sessions, and the commands about them;
-//! - [`node`]: the composition root, with no logic of its own; [`tools`]: the commands beside it.
+//! - [`node`]: the composition root, with no logic of its own; [`tools`]: the other subcommands.
 //!
-//! `tests/tests/layering.rs` holds them to it. `node/docs/ARCHITECTURE.md` follows a write through them.
+//! `tests/tests/layering.rs` enforces the order. `node/docs/ARCHITECTURE.md` traces a write through
+//! the layers.
 #![forbid(unsafe_code)]
 
 pub mod artifacts;

@@ -1,4 +1,4 @@
-//! The `cairn` binary: what the command line asks for, and what became of it.
+//! The `cairn` binary: dispatches the subcommand and maps its result to an exit code.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use cairn_node::ops::telemetry;
 use cairn_node::tools::Verdict;
 use cairn_node::{node, tools};
 
-/// What clap exits with, too, for whatever is wrong about flags, variables and the file of options.
+/// Exit code for invalid flags, environment variables or config file. Matches clap's.
 const WRONG_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The exit code of a look at a node's directory.
+/// Returns the exit code of `check`, `inspect` or `repair`.
 fn looked(outcome: Result<Verdict, String>) -> ExitCode {
     let verdict = outcome.unwrap_or_else(|what| {
         telemetry::last_words(&what);

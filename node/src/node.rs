@@ -1,7 +1,7 @@
-//! The composition root: builds the rooms in order, runs them, takes them down in order.
+//! The composition root: builds the layers, runs them and shuts them down in order.
 //!
-//! [`start`] has the way to a node that serves, with its ports ([`doors`]) and what it may use of the machine
-//! ([`means`]); [`house`] what the node itself does again and again.
+//! [`start`] has the startup sequence, [`doors`] the listeners, [`means`] the resource limits and
+//! [`house`] the periodic tasks.
 
 mod doors;
 mod house;
@@ -45,20 +45,20 @@ use crate::shard::host::Host;
 pub use ready::CONSOLE_AT;
 pub use takeover::Loader;
 
-/// How long an orderly stop waits for what other nodes have forwarded.
+/// How long a graceful shutdown waits for requests forwarded by other nodes.
 const FORWARDS: Duration = Duration::from_secs(2);
 /// How long a leader that stops waits to hear from its successor.
 const SUCCESSOR: Duration = Duration::from_millis(500);
-/// Variables by which images of Redis and Valkey get their options, a password among them.
+/// Environment variables that configure Redis and Valkey images, including the password.
 const OTHER_IMAGES: [&str; 5] =
     ["REDIS_PASSWORD", "REDIS_ARGS", "REDIS_EXTRA_FLAGS", "VALKEY_PASSWORD", "VALKEY_EXTRA_FLAGS"];
 
-/// Why a node does not serve.
+/// Why a node did not start.
 #[derive(Debug)]
 pub enum NotStarted {
-    /// A text that says what is wrong, where, and what to do.
+    /// A message with the problem, its location and the remedy.
     Failed(String),
-    /// A signal of this name came while it waited for its cluster.
+    /// The named signal arrived while the node waited for its cluster.
     Stopped(&'static str),
 }
 
@@ -77,61 +77,61 @@ impl std::fmt::Display for NotStarted {
     }
 }
 
-/// A node that serves.
+/// A started node.
 pub struct Node {
     shared: Arc<Shared>,
     host: Arc<Host>,
     keeper_thread: KeeperThread,
     peers: Option<Peers>,
     messenger: Messenger,
-    /// For a member that acknowledges before its medium has it.
+    /// Set on a member that acknowledges entries before syncing them.
     kept: Option<Kept>,
     listeners: Vec<std::net::TcpListener>,
     http_listeners: Vec<std::net::TcpListener>,
     sentinel_listeners: Vec<std::net::TcpListener>,
     tls_listeners: Vec<std::net::TcpListener>,
     unix_socket: Option<UnixSocket>,
-    /// With clients under TLS.
+    /// Set if clients can use TLS.
     handshakes: Option<Handshakes>,
     addresses: Vec<SocketAddr>,
     stats: Arc<Stats>,
     ready: String,
     capacity_bytes: u64,
-    /// `--memory` was given, not chosen here.
+    /// `--memory` was set explicitly.
     memory_given: bool,
-    /// Heard since it waited for a cluster.
+    /// Signal handlers, if already installed while waiting for the cluster.
     signals: Option<Signals>,
     _lock: LockFile,
 }
 
 impl Node {
-    /// Where clients reach it without TLS.
+    /// Returns the non-TLS client addresses.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// One line: address, medium, what was recovered, in how many milliseconds.
+    /// Returns the startup line: address, storage, recovery summary and startup time.
     pub fn ready_line(&self) -> &str {
         &self.ready
     }
 
-    /// How it is told to stop.
+    /// Returns the handle that requests a shutdown.
     pub fn stop_handle(&self) -> Arc<Stop> {
         Arc::clone(&self.shared.stop)
     }
 
-    /// Serves until it is told to stop, then stops in order: no new connections, everything that
-    /// was received is answered, a last commit.
+    /// Serves until asked to stop, then shuts down gracefully: stops accepting, answers all
+    /// received requests and writes a final checkpoint.
     ///
     /// # Errors
-    /// Why it had to stop, if nobody asked for it, or what failed while stopping.
+    /// The cause of an unrequested stop, or a failure during shutdown.
     pub fn run(mut self) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| format!("cannot start a runtime: {error}"))?;
         self.shared.artifacts.run_on(runtime.handle());
-        // A signal that follows a first reply must find its handler.
+        // Install the signal handlers before the first reply is sent.
         let signals =
             runtime.block_on(async { self.signals.take().map_or_else(Signals::hear, Ok) })?;
         let dealer = Dealer::new(Arc::clone(&self.shared), self.shared.metrics.shard());
@@ -144,7 +144,7 @@ impl Node {
         let accepting =
             self.start_accepting().map_err(|error| format!("cannot listen: {error}"))?;
         let why = runtime.block_on(self.serve(signals));
-        // Clients that move must not come back here.
+        // Redirected clients must not reconnect to this node.
         accepting.stop();
         self.unix_socket = None;
         http.into_iter().for_each(PortThread::stop);
@@ -165,7 +165,7 @@ impl Node {
         self.take_down(why)
     }
 
-    /// Starts the thread that lets clients in, once the users and their rights are known.
+    /// Starts the accept thread, which first waits until the ACL is loaded.
     fn start_accepting(&mut self) -> io::Result<PortThread> {
         let (plain, tls) =
             (std::mem::take(&mut self.listeners), std::mem::take(&mut self.tls_listeners));
@@ -219,10 +219,10 @@ impl Node {
         why
     }
 
-    /// Has other nodes lead all shards, and learns to which one clients are to be sent.
+    /// Transfers leadership of all shards, and waits to learn where to redirect clients.
     async fn hand_over(&self) {
         for router in self.shared.shards.here() {
-            // A script might go on for ever.
+            // A script might never end.
             router.replica().end_script();
         }
         let here = self.shared.shards.here();
@@ -272,8 +272,8 @@ impl Node {
     }
 }
 
-/// Waits a while for what other nodes have forwarded: their clients must not be left without an
-/// answer because this node goes.
+/// Waits, with a timeout, for forwarded requests, so that their clients get replies before
+/// shutdown.
 fn finish_forwards(shards: &Shards) {
     let start = clock::now();
     let here = shards.here();
@@ -283,7 +283,7 @@ fn finish_forwards(shards: &Shards) {
     }
 }
 
-/// Tells the peers that this node is going.
+/// Closes the transport, which notifies the peers of the shutdown.
 fn farewell(peers: &Peers) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let Ok(runtime) = runtime {
@@ -291,10 +291,10 @@ fn farewell(peers: &Peers) {
     }
 }
 
-/// Starts a node, says so, and serves until it is told to stop.
+/// Starts a node, prints the ready line, and serves until asked to stop.
 ///
 /// # Errors
-/// What kept it from starting, or made it stop.
+/// A startup failure, or the cause of an unrequested stop.
 pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), String> {
     let log = telemetry::start(settings.log_level);
     signals::outlive_terminal_and_limits()?;
@@ -361,7 +361,7 @@ mod tests {
         let running = std::thread::spawn(|| node.run());
         ping().unwrap();
         let reply = std::thread::scope(|scope| {
-            // A writer that waits keeps all new readers out.
+            // A waiting writer blocks all new readers.
             let _reading = shared.first_replica().read();
             scope.spawn(|| shared.first_replica().room_wanted());
             std::thread::sleep(5 * expiry::EVERY);

@@ -1,6 +1,7 @@
-//! The frame around a backup whose pools name artifacts: a header before the pools, and the files behind them.
+//! Framing of a backup with artifacts: a header, the pools, then the artifact files.
 //!
-//! The files come last, so that no pool stays pinned for them. The backup counts as a need of this node instead.
+//! The files come last, so that no pool stays pinned while they are read. The backup itself holds
+//! references to them instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,23 +17,24 @@ use super::{Artifacts, reason};
 #[derive(Debug)]
 pub(super) struct Borrowed(pub(super) Vec<Artifact>);
 
-/// The part of a backup that stands around its pools.
+/// The header and artifact files that surround a backup's pools.
 #[derive(Debug)]
 pub struct ArtifactsBackup {
     artifacts: Arc<Artifacts>,
     borrowed: Arc<Borrowed>,
-    /// The first bytes, until they are taken.
+    /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
-    /// The artifact that comes next, and the bytes that were taken of it.
+    /// Index of the current artifact, and the read offset in it.
     next: (usize, u64),
 }
 
 impl Artifacts {
-    /// Begins the frame of a backup whose pools this node and the `holders` have pinned; None if they name no artifact.
+    /// Starts framing a backup whose pools this node and `holders` have pinned. Returns `None` if
+    /// they reference no artifact.
     ///
     /// # Errors
-    /// The reason why the artifacts cannot be listed.
+    /// The artifacts cannot be listed.
     pub async fn begin_backup(
         self: &Arc<Self>,
         about: &BackupAbout,
@@ -67,7 +69,7 @@ impl Artifacts {
 }
 
 impl ArtifactsBackup {
-    /// The number of its pieces, beside those of the pools.
+    /// Returns the number of chunks, excluding those of the pools.
     pub fn pieces(&self) -> u64 {
         2 + self
             .borrowed
@@ -77,20 +79,20 @@ impl ArtifactsBackup {
             .sum::<u64>()
     }
 
-    /// The bytes before the pools, once.
+    /// Takes the header that precedes the pools.
     pub fn take_header(&mut self) -> Option<Vec<u8>> {
         self.header.take()
     }
 
-    /// Takes note of a piece of the pools.
+    /// Records a pool chunk in the frame.
     pub fn pass(&mut self, piece: &[u8]) {
         self.frame.iter_mut().for_each(|frame| frame.pass(piece));
     }
 
-    /// The next bytes behind the pools; None once all have been taken.
+    /// Returns the next chunk after the pools, or `None` at the end.
     ///
     /// # Errors
-    /// The reason why an artifact cannot be read.
+    /// An artifact cannot be read.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let (number, offset) = self.next;
         let (Some(frame), Some(artifact)) = (&mut self.frame, self.borrowed.0.get(number)) else {

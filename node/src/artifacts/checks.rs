@@ -1,8 +1,9 @@
-//! The checks between a file and everybody who gets its bytes.
+//! Checksum verification of artifact files before they are read.
 //!
-//! A key has one checksum, of the whole file. A pass through the file that ends with that checksum proves the running
-//! checksums on its way, too. They stay in memory, and a read of some bytes then checks only the blocks around them.
-//! A mapping cannot be checked as it is read. So the file is checked before it is handed out.
+//! A key stores one checksum of the whole file. A full pass that matches it also validates the
+//! running checksums at each block boundary. These are cached, so a range read verifies only the
+//! blocks that it overlaps. Reads through a mapping cannot be verified, so the whole file is
+//! verified before its descriptor is handed out.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -16,23 +17,23 @@ use parking_lot::Mutex;
 
 use super::shelf::{Asker, Shelf};
 
-/// The bytes from one running checksum to the next. The checksums of a terabyte take 64 MiB.
+/// Distance between running checksums. The checksums of a terabyte take 64 MiB.
 const BLOCK_BYTES: u64 = 64 << 10;
-/// The bytes that a pass reads at once.
+/// Read buffer size of a full pass.
 const BUFFER_BYTES: u64 = 256 << 10;
-/// A file up to this length is read through each time that it is handed out: about a millisecond.
+/// Files up to this size are verified each time they are handed out, which takes about 1 ms.
 const ALWAYS_CHECKED_BYTES: u64 = 4 << 20;
 
-/// The running checksums of a file's first bytes.
+/// Running checksums of a file prefix.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
     len_bytes: u64,
-    /// At the end of each block that was begun.
+    /// The checksum at the end of each block, including a partial last one.
     ends: Vec<u32>,
 }
 
 impl Sums {
-    /// Those of all of a file.
+    /// Computes the checksums of a whole file.
     pub(super) fn of(file: &File) -> io::Result<Sums> {
         let mut sums = Sums::default();
         sums.read_upto(file, file.metadata()?.len()).map(|()| sums)
@@ -47,7 +48,7 @@ impl Sums {
         self.len_bytes
     }
 
-    /// Takes in the next bytes.
+    /// Appends `bytes` to the checksummed prefix.
     pub(super) fn add(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let begun_bytes = self.len_bytes % BLOCK_BYTES;
@@ -72,7 +73,7 @@ impl Sums {
         Ok(())
     }
 
-    /// The bytes of a range within the file, if the blocks around it are as they were.
+    /// Reads a range and verifies the blocks that it overlaps.
     fn read(&self, file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
         if range.is_empty() {
             return Ok(Vec::new());
@@ -97,10 +98,10 @@ fn crc32_after(before: u32, bytes: &[u8]) -> u32 {
     sum.finalize()
 }
 
-/// The checksum of all of a file.
+/// Returns the checksum of a whole file.
 ///
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn crc32_of(file: &File) -> io::Result<u32> {
     Sums::of(file).map(|sums| sums.crc32())
 }
@@ -109,13 +110,13 @@ fn other_bytes() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "it has other bytes than were sealed")
 }
 
-/// Whether an error is the file's own, so that another copy may do better.
+/// Whether the error indicates a corrupt file, so that another copy may help.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
         || error.raw_os_error() == Some(libc::EIO)
 }
 
-/// A file's inode, and the time of its last change. No process can set that time back.
+/// A file's inode and ctime. No process can set the ctime back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp(u64, i64, i64);
 
@@ -125,26 +126,27 @@ impl Stamp {
     }
 }
 
-/// The knowledge of one file on the shelf. A file that is fetched anew has its own.
+/// Verification state of one stored file. A refetched file gets a new one.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     sums: OnceLock<Sums>,
-    /// The file as it was before its last whole pass. Readers that need a pass wait here for the same one.
+    /// The file's stamp before its last full pass. The lock makes concurrent readers share one
+    /// pass.
     whole: Mutex<Option<Stamp>>,
 }
 
 impl Checks {
-    /// Those of a file that has just been sealed or fetched.
+    /// Creates the state of a file that was just sealed or fetched.
     pub(super) fn proven(file: &File, sums: Sums) -> Checks {
         Checks { sums: sums.into(), whole: Stamp::of(file).ok().into() }
     }
 
-    /// Takes note that the node itself has changed the file's names, and not its bytes.
+    /// Refreshes the stamp after the node changed the file's links but not its contents.
     pub(super) fn note_renamed(&self, file: &File) {
         self.whole.lock().iter_mut().for_each(|it| *it = Stamp::of(file).unwrap_or(*it));
     }
 
-    /// Reads the file through, unless that was done and the file system has seen no change since.
+    /// Verifies the whole file, unless it is large and unchanged since its last pass.
     fn check_whole(&self, file: &File, artifact: &Artifact) -> io::Result<&Sums> {
         let (mut whole, stamp) = (self.whole.lock(), Stamp::of(file)?);
         let is_known = *whole == Some(stamp) && artifact.len_bytes > ALWAYS_CHECKED_BYTES;
@@ -156,7 +158,7 @@ impl Checks {
         Ok(sums)
     }
 
-    /// Keeps the sums of a whole pass, if it has ended as it should.
+    /// Caches the checksums of a full pass if they match the artifact.
     fn take_in(&self, sums: Sums, artifact: &Artifact) -> io::Result<&Sums> {
         match (sums.len_bytes, sums.crc32()) == (artifact.len_bytes, artifact.crc32) {
             true => Ok(self.sums.get_or_init(|| sums)),
@@ -165,7 +167,7 @@ impl Checks {
     }
 }
 
-/// A pass through one file, step by step.
+/// An incremental verification pass over one file.
 #[derive(Debug)]
 pub(super) struct Scrub {
     artifact: Artifact,
@@ -180,7 +182,7 @@ impl Scrub {
         self.checks.sums.get().is_none()
     }
 
-    /// Reads the next bytes; false when the file is through.
+    /// Reads the next chunk. Returns false at the end of the file.
     fn step(&mut self, file: &File, len_bytes: u64) -> io::Result<bool> {
         let stamp = *self.stamp.get_or_insert(Stamp::of(file)?);
         self.sums.read_upto(file, self.artifact.len_bytes.min(self.sums.len_bytes + len_bytes))?;
@@ -193,9 +195,10 @@ impl Scrub {
     }
 }
 
-/// All of these wait for the medium. They answer None if the file is not here, or was damaged and is not here any more.
+/// These methods block on I/O. They return `None` if the file is absent, or was corrupt and has
+/// been quarantined.
 impl Shelf {
-    /// A descriptor of the whole file, for a client.
+    /// Verifies the whole file and returns a descriptor for a client.
     pub(super) fn checked_reader(&self, artifact: &Artifact) -> io::Result<Option<File>> {
         self.with_file(artifact.id, Asker::Client, |file, checks| {
             check_len(&file, artifact)?;
@@ -203,7 +206,7 @@ impl Shelf {
         })
     }
 
-    /// The bytes of a range within an artifact.
+    /// Reads and verifies a range of an artifact.
     pub(super) fn checked_bytes(
         &self,
         artifact: &Artifact,
@@ -217,8 +220,8 @@ impl Shelf {
         })
     }
 
-    /// So many bytes at most from `offset` on, for a peer that does not say which checksum the file has. They are
-    /// checked if the file has had a whole pass.
+    /// Reads up to `len_bytes` at `offset` for a peer that sent no checksum. Verifies them only if
+    /// the file has had a full pass.
     pub(super) fn bytes_by_id(
         &self,
         id: ArtifactId,
@@ -237,13 +240,14 @@ impl Shelf {
         })
     }
 
-    /// Begins a pass through a file; None if the file is not here. It waits for nothing.
+    /// Starts a scrub without blocking. Returns `None` if the file is absent.
     pub(super) fn begin_scrub(&self, artifact: Artifact) -> Option<Scrub> {
         let checks = self.checks_of(artifact.id)?;
         Some(Scrub { artifact, checks, stamp: None, sums: Sums::default() })
     }
 
-    /// Reads so many more bytes; false when the pass is over. No descriptor keeps the file's room between two steps.
+    /// Scrubs another `len_bytes`; returns false when done. No descriptor is held between steps, so
+    /// the file's space can be freed.
     pub(super) fn go_on_scrubbing(&self, scrub: &mut Scrub, len_bytes: u64) -> io::Result<bool> {
         let goes_on = self.with_file(scrub.artifact.id, Asker::Scrub, |file, checks| {
             check_len(&file, &scrub.artifact)?;
@@ -355,7 +359,7 @@ mod tests {
                 let shelf = open(dir.path());
                 let (artifact, _) = seal(&shelf, len_bytes);
                 assert!(serves(&shelf, &artifact, at));
-                // The times of files move in ticks.
+                // File timestamps have a coarse granularity.
                 std::thread::sleep(std::time::Duration::from_millis(20));
                 spoil(&shelf, &artifact, at);
                 let shelf = if starts { open(dir.path()) } else { shelf };

@@ -1,7 +1,8 @@
 //! The directories of a node's cold tiers.
 //!
-//! A node removes each file in its tiers that no key names. So it uses a directory of its own below each path that it
-//! is given, with a name that it draws and keeps in a note. A node with other data then never meets these files.
+//! A node removes every unreferenced file in its tiers. It therefore uses a private subdirectory of
+//! each configured path, with a random name that it persists. A node with other data never sees
+//! these files.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,12 +13,12 @@ use cairn_store::media::try_lock;
 use super::shelf::{DIR, list, make_tier, unfinished_in};
 use crate::ops::{durable, entropy};
 
-/// The note in the node's directory: one line for each cold tier.
+/// The file in the data directory that lists the cold tiers, one per line.
 const NOTE: &str = "artifacts.cold";
-/// The beginning of a node's own name.
+/// Name prefix of a node's private subdirectory.
 const OWN: &str = "cairn-artifacts-";
 
-/// The cold tiers that the node in `dir` had last.
+/// Returns the cold tiers last recorded by the node in `dir`.
 pub(super) fn noted(dir: &Path) -> Result<Vec<PathBuf>, String> {
     match fs::read_to_string(dir.join(NOTE)) {
         Ok(note) => Ok(note.lines().map(PathBuf::from).collect()),
@@ -30,7 +31,7 @@ pub(super) fn noted(dir: &Path) -> Result<Vec<PathBuf>, String> {
     }
 }
 
-/// Makes and locks the node's own directory below each of the `given` ones, and notes them.
+/// Creates, locks and records the node's subdirectory in each `given` path.
 pub(super) fn claim(dir: &Path, given: &[PathBuf]) -> Result<Vec<(PathBuf, File)>, String> {
     let before = noted(dir)?;
     let own = before.first().and_then(|tier| tier.file_name()).map(PathBuf::from);
@@ -60,7 +61,7 @@ fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
     let made = make_tier(&path.join(own)).and_then(|()| {
         let tier = fs::canonicalize(path.join(own))?;
         let trial = unfinished_in(&tier);
-        // A full medium is no reason not to start.
+        // A full device must not prevent startup.
         match File::create_new(&trial) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
             created => created.and_then(|_| fs::remove_file(&trial))?,

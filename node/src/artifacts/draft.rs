@@ -1,4 +1,5 @@
-//! A file until it is sealed: made for a client or for a fetch, or adopted from elsewhere on the hot tier's medium.
+//! Unsealed files: created for a client or a fetch, or adopted from elsewhere on the hot tier's
+//! file system.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
@@ -18,26 +19,28 @@ use super::shelf::{Asker, SEALED_MODE, Shelf, put_in_place};
 use super::tiers::create;
 use crate::ops::entropy;
 
-/// The one place within the node's directory from which files are adopted. That directory is often a mount of its own.
+/// The only place in the data directory from which files may be adopted. The data directory is
+/// often a separate mount.
 const INCOMING: &str = "incoming";
 
-/// File systems that hand a mapping on to another one beneath them: overlayfs and FUSE. Their leases do not know of it.
+/// File systems that delegate mappings to an underlying one: overlayfs and FUSE. Their file leases
+/// do not see those mappings.
 const STACKED: [u32; 2] = [0x794c_7630, 0x6573_5546];
 
 const HAS_WRITERS: &str =
     "ERR the file is still open or mapped for writing: close it, and try again";
 
-/// An unfinished file, with its room. Both go when this is dropped.
+/// An unsealed file and its space reservation. Both are released on drop.
 #[derive(Debug)]
 pub struct Draft {
     shelf: Arc<Shelf>,
     path: PathBuf,
     len_bytes: u64,
-    /// Another process has had a way to write to it.
+    /// Another process has had write access.
     is_shared: AtomicBool,
 }
 
-/// The place from which a file was adopted. The file stays there, too, until a key has it.
+/// The original path of an adopted file. It stays linked until a key references the file.
 #[derive(Debug)]
 pub struct Source {
     path: PathBuf,
@@ -46,7 +49,8 @@ pub struct Source {
 }
 
 impl Draft {
-    /// Makes a file of zeros. Its room is allocated, since a mapped hole that finds none ends its writer.
+    /// Creates a zero-filled file. Space is preallocated, because writing to a mapped hole on a
+    /// full device kills the writer.
     ///
     /// # Errors
     /// The reply for the client.
@@ -61,14 +65,14 @@ impl Draft {
         Ok(Draft { shelf: Arc::clone(shelf), path, len_bytes, is_shared: false.into() })
     }
 
-    /// Puts a file of this node's user on the shelf, by a second link.
+    /// Hard-links a file owned by the node's user into the store.
     ///
     /// # Errors
-    /// The reply for the client: `NOADOPT` where a copy would do.
+    /// The reply for the client: `NOADOPT` if copying would work.
     pub fn adopt(shelf: &Arc<Shelf>, from: &Path) -> Result<(Artifact, Source), String> {
         let shown = from.display();
         let refuse = |why: &str| format!("NOADOPT {shown} {why}: copy it with CAIRN.CREATE");
-        // A pipe would else keep the open waiting.
+        // Without `O_NONBLOCK`, opening a FIFO would block.
         let opened = OpenOptions::new()
             .read(true)
             .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
@@ -120,7 +124,7 @@ impl Draft {
             Draft { shelf: Arc::clone(shelf), path: draft, len_bytes, is_shared: true.into() };
         let sealed = draft.seal();
         drop(draft);
-        // A refused file has one name again before its owner hears of it.
+        // Remove the extra link of a rejected file before replying.
         shelf.remove_abandoned();
         Ok((sealed?, Source { path, file, before }))
     }
@@ -156,7 +160,7 @@ impl Draft {
         written.map_err(|error| failed(&self.path, &error))
     }
 
-    /// Puts the file on the shelf as a new artifact. After a refusal the draft stays as it was.
+    /// Adds the file to the store as a new artifact. On failure the draft is unchanged.
     ///
     /// # Errors
     /// The reply for the client.
@@ -164,7 +168,7 @@ impl Draft {
         let broken = |error: io::Error| failed(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
         let mode = file.metadata().map_err(broken)?.permissions();
-        // From here on nobody opens it for writing anew.
+        // Prevents new opens for writing.
         file.set_permissions(Permissions::from_mode(SEALED_MODE)).map_err(broken)?;
         let sealed = self.shut_out_writers(&file).and_then(|()| {
             let sums = File::open(&self.path).and_then(|own| Sums::of(&own)).map_err(broken)?;
@@ -173,13 +177,13 @@ impl Draft {
             self.finish(id, sums).map(|()| Artifact { id, len_bytes: self.len_bytes, crc32 })
         });
         if sealed.is_err() {
-            // A draft that stays read-only refuses further writes, and says so.
+            // If this fails, later writes to the draft report the error.
             let _ = file.set_permissions(mode);
         }
         sealed
     }
 
-    /// Makes sure that nobody can write to the draft any more. Where the kernel cannot tell, a copy takes its place.
+    /// Ensures that the draft has no writers. If the kernel cannot tell, replaces it with a copy.
     fn shut_out_writers(&self, file: &File) -> Result<(), String> {
         let broken = |error: io::Error| failed(&self.path, &error);
         let is_certain = !self.is_shared.load(Ordering::Relaxed)
@@ -202,11 +206,11 @@ impl Draft {
         ))
     }
 
-    /// Puts the file on the shelf. `sums` are those of all its bytes.
+    /// Adds the file to the store. `sums` must cover the whole file.
     pub(super) fn finish(&self, id: ArtifactId, sums: Sums) -> Result<(), String> {
         let broken = |error: io::Error| failed(&self.path, &error);
         let file = File::open(&self.path).map_err(broken)?;
-        // A former file of this artifact has left the index, and may still be losing its name.
+        // Wait for a concurrent removal of this artifact's previous file.
         drop(self.shelf.naming.lock());
         if let Err(error) = put_in_place(&file, &self.path, id) {
             let named = self.path.with_file_name(id.to_string());
@@ -228,7 +232,7 @@ impl Drop for Draft {
 }
 
 impl Source {
-    /// Removes the file's former name, since a key has the file now.
+    /// Unlinks the original path, now that a key references the file.
     pub fn give_up(self, shelf: &Shelf, sealed: ArtifactId) {
         let is_same =
             |now: Metadata| (now.dev(), now.ino()) == (self.before.dev(), self.before.ino());
@@ -240,7 +244,7 @@ impl Source {
                 self.path.display()
             );
         }
-        // The file's first reader need not read it through again for that.
+        // The unlink changed the ctime, which should not force another full verification.
         if let Ok(Some((file, checks))) = shelf.open_file(sealed, Asker::Scrub)
             && file.metadata().is_ok_and(|now| now.modified().ok() == self.before.modified().ok())
         {
@@ -248,10 +252,10 @@ impl Source {
         }
     }
 
-    /// Gives the file back as it was, since no key will have it.
+    /// Undoes the adoption, because no key will reference the file.
     pub fn give_back(self, shelf: &Shelf, sealed: ArtifactId) {
         shelf.remove(&[sealed], None);
-        // Its owner can do the same.
+        // If this fails, the owner can restore the permissions.
         let _ = self.file.set_permissions(self.before.permissions());
     }
 }

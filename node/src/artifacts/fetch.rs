@@ -1,4 +1,4 @@
-//! The bytes of an artifact on their way between nodes. The node that lacks them always asks for them.
+//! Transfer of artifact files between nodes. The receiver always pulls.
 
 use std::fs::File;
 use std::ops::Range;
@@ -19,20 +19,20 @@ use super::{Artifacts, Draft, aside, reason};
 use crate::ops::clock;
 use crate::routing::Way;
 
-/// The pieces that are asked for before the first has come.
+/// Maximum number of chunk requests in flight.
 const PIECES_AHEAD: usize = 4;
 /// A node that cannot be reached for this long does not count towards a majority.
 const REACHED_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A fetch that is under way. Everybody who needs the file waits for the same one.
+/// A fetch in progress, shared by all tasks that need the file.
 pub(super) struct Fetch {
     pub(super) artifact: Artifact,
     done: Shared<BoxFuture<'static, Result<(), String>>>,
 }
 
 impl Artifacts {
-    /// Returns once the file is on this node's shelf. `hint` names a node that has it.
+    /// Returns once the file is in the local store. `hint` is a node that has it.
     pub(super) async fn fetch(
         self: &Arc<Self>,
         artifact: Artifact,
@@ -65,7 +65,7 @@ impl Artifacts {
         for node in
             hint.into_iter().chain(self.others().into_iter().filter(|node| Some(*node) != hint))
         {
-            // No room is made for a file that the node lacks.
+            // Check that the peer has the file before reserving space.
             if let Err(why) = self.piece_from(node, &artifact, artifact.len_bytes).await {
                 refusals.push(why);
                 continue;
@@ -109,7 +109,7 @@ impl Artifacts {
         }
     }
 
-    /// The pieces that cover a range, in order.
+    /// Streams the chunks that cover a range, in order.
     fn pieces_from<'a>(
         &'a self,
         node: NodeId,
@@ -134,7 +134,8 @@ impl Artifacts {
         }
     }
 
-    /// A read-only descriptor for a client. A node that lacks the file, or finds it damaged, fetches it first.
+    /// Returns a read-only descriptor for a client. Fetches the file first if it is missing or
+    /// corrupt.
     ///
     /// # Errors
     /// The reply for the client.
@@ -152,7 +153,7 @@ impl Artifacts {
         open().await?.ok_or_else(|| "TRYAGAIN the artifact was removed meanwhile".to_owned())
     }
 
-    /// So many bytes from `offset` on, or fewer at the end: from this node's file, or else from another node's.
+    /// Reads up to `count` bytes at `offset`, from the local file or else from a peer.
     ///
     /// # Errors
     /// The reply for the client.
@@ -204,7 +205,8 @@ impl Artifacts {
         )
     }
 
-    /// Has all replicas of a shard fetch a file of this node, and returns once a majority has it on its medium.
+    /// Asks a shard's voters to fetch a local file, and returns once a majority has stored it
+    /// durably.
     ///
     /// # Errors
     /// The reply for the client.
@@ -213,7 +215,7 @@ impl Artifacts {
         let mut asked = way.voters().await.ok_or(UNLED)?;
         loop {
             let outcome = self.give_to_majority(artifact, &asked).await;
-            // The voters may change while a large file travels.
+            // The voters may change during a long transfer.
             match way.voters().await {
                 Some(voters) if voters != asked => asked = voters,
                 Some(_) => return outcome,
@@ -251,12 +253,13 @@ impl Artifacts {
                 .ok_or_else(|| "its file is gone".to_owned());
         }
         let mut heard = clock::now();
-        // This node gives pieces only to members that it knows, and its log may lag.
+        // This node serves chunks only to known members, and its log may lag.
         while !self.shards.first().replica().has_member(node) && heard.elapsed() < REACHED_WITHIN {
             tokio::time::sleep(PAUSE).await;
         }
         loop {
-            // No stage names the file while a slow node keeps the others waiting.
+            // Protect the file from garbage collection: no stage references it while a slow node
+            // delays the others.
             self.shelf.hold(artifact.id);
             match self.ask(node, Question::Fetch(artifact)).await {
                 Ok(Answer::Held) => return Ok(()),

@@ -1,4 +1,4 @@
-//! The periodic work: files that keys name are fetched, the others are removed, and much-read ones move up.
+//! Periodic maintenance: fetches referenced files, removes unreferenced ones and promotes hot ones.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,23 +16,24 @@ use super::{Artifacts, aside, reason};
 use crate::ops::clock;
 
 const EVERY: Duration = Duration::from_millis(500);
-/// A file that nobody here needs waits this long for its next reader, or for the stage of its sealing.
+/// How long an unreferenced file is kept, for its next reader or until it is staged.
 const KEPT: Duration = Duration::from_secs(3);
-/// The pause after a fetch has failed.
+/// Delay before a failed fetch is retried.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// The last time that the fetch of each artifact has failed.
 type Failures = HashMap<ArtifactId, Instant>;
-/// The nodes whose votes count, for each shard.
+/// The voters of each shard.
 type Groups = BTreeMap<ShardId, Vec<NodeId>>;
 
 impl Artifacts {
-    /// Has fetches and the work for other nodes run there.
+    /// Sets the runtime for fetches and peer requests.
     pub fn run_on(&self, runtime: &Handle) {
         self.runtime.get_or_init(|| runtime.clone());
     }
 
-    /// Does that work for ever. Each loop looks by itself, so that a long fetch does not keep files from going.
+    /// Runs maintenance forever. The loops are independent, so that a long fetch does not delay
+    /// garbage collection.
     pub async fn keep(self: &Arc<Self>) {
         join3(self.fetch_missing(), self.tidy(), self.scrub()).await;
     }
@@ -48,7 +49,7 @@ impl Artifacts {
                 .collect();
             let pause = if caught_up.len() < here.len() { EVERY / 10 } else { EVERY };
             drop(here);
-            // A pool that cannot be searched is told of when files are to be removed.
+            // Garbage collection logs a pool that cannot be scanned.
             if let Ok(needs) = self.needs(false).await {
                 failed = self.fetch_lacking(needs, failed).await;
             }
@@ -57,7 +58,7 @@ impl Artifacts {
         }
     }
 
-    /// Fetches the files that keys name, but for those that have failed a moment ago; returns when each has failed.
+    /// Fetches missing files, skipping recent failures. Returns the updated failure times.
     async fn fetch_lacking(self: &Arc<Self>, needs: Needs, before: Failures) -> Failures {
         let lacking = needs.artifacts.iter().filter(|need| need.has_key && !need.is_held);
         self.missing.store(lacking.clone().count() as u64, Ordering::Relaxed);
@@ -105,7 +106,7 @@ impl Artifacts {
         }
         let shelf = Arc::clone(&self.shelf);
         let mut idle = aside(move || Ok(shelf.idle(since, |id| !needed.contains(&id)))).await?;
-        // A key may move to a shard that has answered already. The second round finds it there.
+        // A key may migrate to a shard that has already answered. The second round finds it there.
         for _ in 0..2 {
             if !idle.is_empty() {
                 let all = self.survey(true).await?;
@@ -123,11 +124,11 @@ impl Artifacts {
         .await
     }
 
-    /// The groups by the first shard's pool, which is never behind the table of routes.
+    /// Returns the voters according to the first shard's pool, which never lags the routing table.
     fn groups(&self) -> Groups {
         let first = self.shards.first().replica();
         let map = read_shard_map(&first.read().store().view());
-        // The map of a member that was made a lone node names its former peers.
+        // The map of a member converted to standalone still lists its former peers.
         let nodes = |placed: Vec<NodeId>| {
             if self.peers.is_some() { placed } else { vec![self.shards.node()] }
         };
@@ -141,8 +142,9 @@ impl Artifacts {
     }
 }
 
-/// Those of the `idle` files of the node `own` that may go. A majority of each shard has to prove what it needs, this
-/// node among them where it has a replica. A file stays while any node needs it and lacks it.
+/// Returns the `idle` files that node `own` may remove. A majority of each shard must report
+/// up-to-date references, including `own` if it has a replica. A file is kept while any node needs
+/// it and lacks it.
 fn unneeded(
     mut idle: Vec<ArtifactId>,
     own: NodeId,
@@ -177,8 +179,8 @@ mod tests {
 
     const ID: ArtifactId = ArtifactId([1; 16]);
 
-    /// Whether node 1 removes the file. The nodes 1 to 3 have shard 0, the nodes 2 to 4 have shard 1. Each answer has
-    /// its node, the shards that it proves, and whether it holds the file if it needs it.
+    /// Whether node 1 removes the file. Nodes 1 to 3 host shard 0, nodes 2 to 4 shard 1. Each
+    /// answer is a node, its caught-up shards and, if it needs the file, whether it has it.
     fn goes(answers: &[(u64, &[u32], Option<bool>)]) -> bool {
         let nodes = |first: u64| (first..first + 3).map(NodeId).collect();
         let groups = Groups::from([(ShardId(0), nodes(1)), (ShardId(1), nodes(2))]);

@@ -1,26 +1,28 @@
-//! Artifacts: files that are written once, lie beside the pool, and are mapped in place by their readers.
+//! Artifacts: write-once files that are stored beside the pool and memory-mapped by their readers.
 //!
-//! A key holds only an artifact's description. Two rules keep keys and files together, whatever dies:
+//! A key holds only an artifact's description. Two invariants keep keys and files consistent across
+//! crashes:
 //!
-//! - **No key without its bytes.** A stage in the log names the artifact first. Then a majority of the shard fetches
-//!   the file. Only then the key takes the stage's place, and that fails if the stage is gone.
-//! - **No file without a key.** Each node fetches the files that its pools name, and removes the others once all
-//!   shards have confirmed that nobody lacks them.
+//! - **No key without its bytes.** The artifact is first staged through the log. Then a majority of
+//!   the shard fetches the file. Only then does the key replace the stage, which fails if the stage
+//!   is gone.
+//! - **No file without a key.** Each node fetches the files that its pools reference, and removes
+//!   the others once all shards have confirmed that no node is missing them.
 //!
-//! So restarts, transfers of pools, moving keys, snapshots and branches need no code of their own.
+//! So restarts, snapshot transfers, key migration, snapshots and branches need no special handling.
 //!
 //! | file | job |
 //! |---|---|
-//! | [`shelf`] | the files of this node |
-//! | `checks` | the checks before anybody gets a file's bytes |
+//! | [`shelf`] | this node's file store |
+//! | `checks` | checksum verification before reads |
 //! | `cold` | the directories of the cold tiers |
-//! | `tiers` | room for a file, and its moves between the tiers |
-//! | `draft` | a file until it is sealed |
-//! | `needs` | the artifacts that this node's pools name |
-//! | `peers` | questions to other nodes, and answers to theirs |
-//! | `fetch` | bytes from other nodes, and to a majority |
-//! | `keeping` | the periodic work: fetching, removing and promoting files |
-//! | `scrub` | the search for damage that no reader has met |
+//! | `tiers` | space reservation, and moves between tiers |
+//! | `draft` | unsealed files |
+//! | `needs` | the artifacts that this node's pools reference |
+//! | `peers` | requests to and from other nodes |
+//! | `fetch` | fetching, and replication to a majority |
+//! | `keeping` | periodic fetching, garbage collection and promotion |
+//! | `scrub` | background detection of corruption |
 //! | `backup` | artifacts in a backup |
 
 mod backup;
@@ -55,24 +57,24 @@ use fetch::Fetch;
 use needs::Searches;
 use shelf::Shelf;
 
-/// A node's part in keeping artifacts.
+/// A node's artifact service.
 pub struct Artifacts {
-    /// The files.
+    /// The local file store.
     pub shelf: Arc<Shelf>,
-    /// Bytes a second at which the files are scrubbed; 0 for never.
+    /// Scrub rate in bytes per second; 0 disables scrubbing.
     scrub_rate: u64,
     shards: Shards,
-    /// The way to the other nodes; None on a lone one.
+    /// The peer transport; `None` on a standalone node.
     peers: Option<SharedTransport>,
     searches: Mutex<Searches>,
     fetches: Mutex<HashMap<ArtifactId, Fetch>>,
     /// The artifacts that backups of this node still have to read.
     borrowed: Mutex<Vec<std::sync::Weak<backup::Borrowed>>>,
-    /// The artifacts that keys here name and whose files are not here.
+    /// Number of artifacts that local keys reference but whose files are missing here.
     missing: AtomicU64,
-    /// The shards whose files were fetched once, as far as any node had them, after the replica had caught up.
+    /// The shards that have had a full fetch pass since their replica caught up.
     filled: Mutex<HashSet<ShardId>>,
-    /// Work for other nodes runs there, since it outlives their questions.
+    /// Runs work for other nodes, which can outlive their requests.
     runtime: OnceLock<Handle>,
 }
 
@@ -107,12 +109,13 @@ impl Artifacts {
         })
     }
 
-    /// How many artifacts this node should have and has not, as of a moment ago.
+    /// Returns the number of missing artifacts, as of the last fetch pass.
     pub fn missing(&self) -> u64 {
         self.missing.load(Ordering::Relaxed)
     }
 
-    /// Whether a replica that has come, or come back, has yet to fetch its files. Nobody should stop another node then.
+    /// Whether a new or restarted replica has yet to fetch its files. No other node should be
+    /// stopped meanwhile.
     pub fn is_behind(&self, replica: &Replica) -> bool {
         !replica.is_alone()
             && !self.filled.lock().contains(&replica.shard())
@@ -126,10 +129,10 @@ impl Artifacts {
     }
 }
 
-/// Does work on files in a thread of its own.
+/// Runs file I/O on a blocking thread.
 ///
 /// # Errors
-/// The work's, or that the node stops.
+/// `work` fails or panics, or the node is stopping.
 pub async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
@@ -137,7 +140,7 @@ pub async fn aside<T: Send + 'static>(
     done.unwrap_or_else(|_| Err("ERR the node stops, or has failed inside: see its log".to_owned()))
 }
 
-/// An error for a client without its code, to stand within another sentence.
+/// Strips the code from an error reply, for embedding in another message.
 fn reason(error: &str) -> &str {
     error.strip_prefix("ERR ").or(error.strip_prefix("OOM ")).unwrap_or(error)
 }

@@ -1,4 +1,5 @@
-//! The artifacts that this node needs: those that its pools name, and those that it fetches or backs up.
+//! The artifacts that this node needs: those its pools reference, and those being fetched or backed
+//! up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use crate::ops::metrics::Shard as Stats;
 use crate::routing::router::Router;
 use crate::shard::replica::Replica;
 
-/// A replica that takes longer to catch up proves nothing.
+/// A replica that takes longer to catch up is not reported as up to date.
 pub(super) const PROVEN_WITHIN: Duration = Duration::from_secs(2);
-/// The references that are checked under one hold of the engine's lock.
+/// References checked per acquisition of the engine lock.
 const CHECKED_AT_ONCE: usize = 256;
 
 /// The last search of each pool.
@@ -31,7 +32,7 @@ impl Searches {
         Searches { last: HashMap::new(), stats }
     }
 
-    /// The references of a replica's pool. It is searched only if some have come or gone.
+    /// Returns the references in a replica's pool. Rescans only if they have changed.
     fn of(&mut self, replica: &Replica) -> Result<&[Reference], String> {
         let holds = |search: &ArtifactSearch| {
             let mut parts = search.found().chunks(CHECKED_AT_ONCE).chain([&[][..]]);
@@ -45,7 +46,8 @@ impl Searches {
     }
 
     fn search(&self, replica: &Replica) -> Result<ArtifactSearch, String> {
-        // A reference that comes before the pin is found, and any later one has the next look search again.
+        // References added before the pin are found; a later one triggers a rescan on the next
+        // call.
         let mut search = replica.read().store().search_artifacts();
         let _pinned = replica.pin(&self.stats);
         let failed =
@@ -56,8 +58,8 @@ impl Searches {
 }
 
 impl Artifacts {
-    /// All that this node needs. With `is_proven`, a shard is listed only if its replica has first applied all that
-    /// was acknowledged.
+    /// Returns the artifacts that this node needs. With `is_proven`, a shard is listed only if its
+    /// replica has first applied all acknowledged writes.
     pub(super) async fn needs(self: &Arc<Self>, is_proven: bool) -> Result<Needs, String> {
         let here = self.shards.here();
         let proves = async |router: &Arc<Router>| {
@@ -75,7 +77,7 @@ impl Artifacts {
         let mut add = |artifact: Artifact, has_key| {
             all.entry(artifact.id).or_insert((artifact, false)).1 |= has_key
         };
-        // This thread hears signals too, so it never waits for an engine.
+        // This thread also handles signals, so it must not block on an engine.
         if here.iter().any(|router| router.replica().may_have_artifacts()) {
             let this = Arc::clone(self);
             let named = aside(move || this.references(&here)).await?;

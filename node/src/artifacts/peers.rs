@@ -1,4 +1,4 @@
-//! Questions about artifacts to the other nodes, and this node's answers to theirs.
+//! Artifact requests to and from other nodes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +18,14 @@ use super::shelf::{Asker, Shelf};
 use super::{Artifacts, aside, reason};
 use crate::transport::{Call, CallError, Class};
 
-/// A node answers that a fetch is under way after this long.
+/// After this long, a node replies that the fetch is still in progress.
 const FETCHED_WITHIN: Duration = Duration::from_secs(1);
-/// The time for an answer, beside the time for which its node waits on purpose.
+/// Timeout of a request to a peer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Artifacts {
-    /// Asks another node. A build that knows no artifacts needs none, and can do nothing else.
+    /// Sends a request to a peer. A build without artifact support needs none, and fails all other
+    /// requests.
     pub(super) async fn ask(&self, to: NodeId, question: Question) -> Result<Answer, String> {
         let peers = self.peers.as_ref().ok_or("this node is alone")?;
         let deadline = match question {
@@ -34,7 +35,7 @@ impl Artifacts {
         let request = Request::Forward(Ask::Artifacts(question.encode()).into());
         let call = Call { to, class: Class::Snapshot, shard: ShardId::FIRST, request, deadline };
         let reply = match peers.call(call).await {
-            // An older build that leads takes the question for broken commands.
+            // A leader on an older build parses the request as malformed commands.
             Err(CallError::Refused { refused, .. }) if refused.code == RefusedCode::Malformed => {
                 None
             }
@@ -67,7 +68,7 @@ impl Artifacts {
         Ok(others.into_iter().flatten().chain([(self.shards.node(), own?)]).collect())
     }
 
-    /// Answers a member; None if the question makes no sense, or this node does not serve.
+    /// Handles a member's request. Returns `None` if it is malformed or this node is not serving.
     pub async fn answer(self: Arc<Self>, from: NodeId, question: &[u8]) -> Option<Reply> {
         let (question, runtime) = (Question::decode(question)?, self.runtime.get()?.clone());
         let answered = runtime.spawn(async move {
@@ -117,7 +118,7 @@ impl Artifacts {
     /// The reason why the node should stay for now.
     pub async fn check_may_leave(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
         let mut all = self.survey(false).await?;
-        // A node that does not answer has nothing to give.
+        // Nothing can be fetched from an unreachable node.
         if all.remove(&node).is_none() {
             return Ok(());
         }

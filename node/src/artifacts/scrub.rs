@@ -1,5 +1,5 @@
-//! Reads the files through in the background, so that damage is found while other nodes still have the bytes. A damaged
-//! file leaves the shelf, and is then fetched like any that is missing.
+//! Verifies files in the background, to detect corruption while other nodes still have good copies.
+//! A corrupt file is quarantined and then fetched like any missing file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,16 @@ use cairn_protocol::artifact::Artifact;
 
 use super::{Artifacts, aside};
 
-/// The bytes of one step. A shorter file counts as a sixteenth of that at least.
+/// Bytes per step. For rate limiting, a smaller file counts as at least a sixteenth of this.
 const STEP_BYTES: u64 = 2 << 20;
-/// A file's later passes take so many times as long as its first, as those of the pools do.
+/// Slowdown factor of passes after a file's first, as for pools.
 const SLOWER: u32 = 20;
 /// The pause between two rounds through all files.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Artifacts {
-    /// Goes through the files for ever, at about so many bytes a second; not at all if that is 0.
+    /// Scrubs all files forever at about `scrub_rate` bytes per second. Returns at once if that is
+    /// 0.
     pub(super) async fn scrub(self: &Arc<Self>) {
         if self.scrub_rate == 0 {
             return;
@@ -26,7 +27,7 @@ impl Artifacts {
             if self.shelf.is_empty() {
                 continue;
             }
-            // A pool that cannot be searched is told of when files are to be removed.
+            // Garbage collection logs a pool that cannot be scanned.
             for need in self.needs(false).await.unwrap_or_default().artifacts {
                 if let Err(why) = self.scrub_one(need.artifact).await {
                     tracing::warn!("artifact {} cannot be scrubbed: {why}", need.artifact.id);

@@ -1,7 +1,8 @@
-//! The files of a node's artifacts: one directory for each tier, and in it one read-only file for each id.
+//! The artifact file store: one directory per tier, with one read-only file per id.
 //!
-//! A file gets its name only when it is whole and on the medium. Each reader gets a descriptor of its own with a
-//! shared lock. The kernel keeps that lock until the reader's last mapping is gone, however the reader ends.
+//! A file gets its final name only when it is complete and durable. Each reader gets its own
+//! descriptor with a shared lock. The kernel holds that lock until the reader's last mapping is
+//! gone, however the reader exits.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -19,23 +20,24 @@ use super::checks::Checks;
 use super::cold;
 use crate::ops::clock;
 
-/// The directory of the hot tier, in the node's own.
+/// The hot tier's directory, inside the data directory.
 pub const DIR: &str = "artifacts";
-/// The ending of a file that is not whole yet.
+/// Extension of an incomplete file.
 const UNFINISHED: &str = "draft";
-/// The ending of a file that was found damaged.
+/// Extension of a quarantined corrupt file.
 const DAMAGED: &str = "damaged";
-/// Readers under another user open their descriptor anew through /proc. The directory keeps all others out.
+/// World-readable, because readers under another user reopen their descriptor through /proc. The
+/// directory's mode denies access by path.
 pub const SEALED_MODE: u32 = 0o444;
 
-/// A file on the shelf.
+/// A stored file.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) len_bytes: u64,
     pub(super) tier: usize,
-    /// The last time that anybody asked for it.
+    /// Time of the last request for the file.
     pub(super) wanted: Instant,
-    /// The last two times that a client here began to read it, the latest first.
+    /// Times of the last two local client reads, latest first.
     pub(super) used: [Option<Instant>; 2],
     checks: Arc<Checks>,
 }
@@ -43,27 +45,27 @@ pub(super) struct Entry {
 /// On whose behalf a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asker {
-    /// A client begins to read it. That counts for its tier.
+    /// A client read, which counts for tier placement.
     Client,
-    /// It is needed for anything else, and stays for now.
+    /// Internal use, which delays garbage collection.
     Node,
-    /// It may move or go meanwhile.
+    /// A scrub, which prevents neither a move nor removal.
     Scrub,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// Only [`Index::insert`] and [`Index::remove`] add, move or take one.
+    /// Add, move or remove entries only through [`Index::insert`] and [`Index::remove`].
     pub(super) files: HashMap<ArtifactId, Entry>,
-    /// Their sums, by tier.
+    /// Totals per tier.
     pub(super) sums: Vec<TierUsage>,
     /// The tier and length of each unfinished file.
     pub(super) drafts: HashMap<PathBuf, (usize, u64)>,
-    /// Files to be removed. That takes a while for a large one, so no connection does it.
+    /// Files awaiting removal. Unlinking a large file is slow, so connections never do it.
     pub(super) abandoned: Vec<PathBuf>,
-    /// The artifacts of which a damaged file was set aside, and no good one has come since.
+    /// Artifacts whose file was quarantined and not yet replaced.
     damaged: HashSet<ArtifactId>,
-    /// The bytes of drafts that their medium has yet to allocate.
+    /// Bytes reserved for drafts but not yet allocated on the device.
     pub(super) promised_bytes: u64,
 }
 
@@ -93,7 +95,7 @@ pub struct TierUsage {
     pub bytes: u64,
 }
 
-/// The room that a node's artifacts take.
+/// Space used by a node's artifacts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The tier in the node's directory.
@@ -102,22 +104,22 @@ pub struct Usage {
     pub cold: TierUsage,
     /// Files that are being written or fetched.
     pub draft_bytes: u64,
-    /// Artifacts whose files were found damaged, and have not been replaced.
+    /// Artifacts whose corrupt files have not been replaced.
     pub damaged: u64,
-    /// The limit of the hot tier; 0 if its medium is the only one.
+    /// Limit of the hot tier; 0 if only the device limits it.
     pub hot_limit_bytes: u64,
 }
 
-/// The bounds of the hot tier, beside the size of its medium.
+/// Limits of the hot tier, in addition to the device's size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
-    /// The most bytes of its files.
+    /// Maximum total size of its files.
     pub hot_limit_bytes: Option<u64>,
-    /// The bytes of its medium that the pools may come to take.
+    /// Space on its device that the pools may grow to use.
     pub pools_bytes: u64,
 }
 
-/// The hold of [`Shelf::naming`].
+/// Guard of [`Shelf::naming`].
 pub(super) type Naming<'s> = MutexGuard<'s, ()>;
 
 /// All files of a node's artifacts.
@@ -128,21 +130,22 @@ pub struct Shelf {
     pub(super) bounds: Bounds,
     /// Threads that serve clients take it, so it is never held during a call to the file system.
     pub(super) index: Mutex<Index>,
-    /// Held while a file is opened by its place in the index, or loses that place. It is taken before the index.
+    /// Held while a file is opened through its index entry, or that entry is moved or removed.
+    /// Acquired before `index`.
     pub(super) naming: Mutex<()>,
     /// Held by the thread that moves files between tiers, which takes long. It is taken before the other locks.
     pub(super) arranging: Mutex<()>,
-    /// Held from a look at the room until a draft has it. It is taken before the index.
+    /// Held from the free-space check until the reservation is recorded. Acquired before `index`.
     pub(super) reserving: Mutex<()>,
-    /// A copy of the node's directory would remove the files of the original.
+    /// Prevents a node started on a copy of the data directory from removing the original's files.
     _cold_locks: Vec<File>,
 }
 
 impl Shelf {
-    /// Lists the files of the node in `dir`, and of its own directories below the `cold` ones.
+    /// Opens the store in `dir` and in the node's subdirectories of `cold`.
     ///
     /// # Errors
-    /// A directory cannot be used, and what to do.
+    /// A directory is unusable. The message includes the remedy.
     pub fn open(dir: &Path, cold: &[PathBuf], bounds: Bounds) -> Result<Shelf, String> {
         let (cold, cold_locks): (Vec<_>, _) = cold::claim(dir, cold)?.into_iter().unzip();
         let tiers: Vec<PathBuf> = [dir.join(DIR)].into_iter().chain(cold).collect();
@@ -150,7 +153,8 @@ impl Shelf {
         for (tier, path) in tiers.iter().enumerate() {
             let listed = list(path).map_err(|error| format!("{}: {error}", path.display()))?;
             for (path, id, len_bytes) in listed {
-                // A move that was interrupted leaves a file in two tiers. An operator's may leave one of them cut.
+                // An interrupted move leaves a file in two tiers. After a manual move, one copy may
+                // be truncated.
                 let is_best = |id: &ArtifactId| {
                     index.files.get(id).is_none_or(|other| other.len_bytes < len_bytes)
                 };
@@ -178,17 +182,18 @@ impl Shelf {
         self.index.lock().files.get(&id).map(|entry| entry.tier)
     }
 
-    /// Whether the file is here. A removal that was decided before this call does not happen.
+    /// Returns whether the file is present, and cancels any removal decided before this call.
     pub(super) fn hold(&self, id: ArtifactId) -> bool {
         self.index.lock().files.get_mut(&id).map(|entry| entry.wanted = clock::now()).is_some()
     }
 
-    /// A descriptor that keeps the file where it is; None if the file is not here. Nobody is to get bytes from it.
+    /// Returns a descriptor that pins the file in its tier, or `None` if it is absent. Unverified:
+    /// do not read from it.
     pub fn keeper(&self, id: ArtifactId) -> io::Result<Option<File>> {
         Ok(self.open_file(id, Asker::Node)?.map(|(file, _)| file))
     }
 
-    /// A read-only descriptor, and what is known of the bytes behind it; None if the file is not here.
+    /// Returns a read-only descriptor and the file's verification state, or `None` if it is absent.
     pub(super) fn open_file(
         &self,
         id: ArtifactId,
@@ -208,14 +213,15 @@ impl Shelf {
         };
         let file = match File::open(self.path(tier, id)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                // An operator has removed it, so that it is fetched anew.
+                // An operator removed the file. Forget it, so that it is refetched.
                 self.index.lock().remove(&id);
                 return Ok(None);
             }
             opened => opened?,
         };
         if asked != Asker::Scrub {
-            // It fails only if another reader has made its lock exclusive, and that keeps the file as well.
+            // Fails only if another reader upgraded its lock to exclusive, which also pins the
+            // file.
             let _ = file.try_lock_shared();
         }
         Ok(Some((file, checks)))
@@ -225,7 +231,7 @@ impl Shelf {
         self.index.lock().files.get(&id).map(|entry| Arc::clone(&entry.checks))
     }
 
-    /// Enters the file that the draft at `path` has become. A damaged one of the same artifact is of no more use.
+    /// Indexes the sealed draft at `path`, and removes any quarantined copy of the artifact.
     pub(super) fn enter(&self, path: &Path, id: ArtifactId, checks: Checks) {
         let mut index = self.index.lock();
         let (tier, len_bytes) = index.drafts.remove(path).unwrap_or_default();
@@ -237,8 +243,8 @@ impl Shelf {
         }
     }
 
-    /// Takes a damaged file off the shelf, unless another has taken its place. It stays under another name, since no
-    /// other node may have the bytes.
+    /// Quarantines a corrupt file, unless it was already replaced. It is renamed rather than
+    /// deleted, since it may be the only copy.
     pub(super) fn set_aside(&self, id: ArtifactId, checks: &Arc<Checks>, why: &io::Error) {
         let _naming = self.naming.lock();
         let mut index = self.index.lock();
@@ -256,12 +262,13 @@ impl Shelf {
         );
     }
 
-    /// Whether this node's file was found damaged, and no good one has come since.
+    /// Whether the local file was found corrupt and has not been replaced.
     pub(super) fn is_damaged(&self, id: ArtifactId) -> bool {
         self.index.lock().damaged.contains(&id)
     }
 
-    /// Forgets the damage of artifacts that nobody needs any more. Their files are left to the operator.
+    /// Stops tracking corrupt artifacts that are no longer needed. Their files are left to the
+    /// operator.
     pub(super) fn forget_damage(&self, is_unneeded: impl Fn(ArtifactId) -> bool) {
         self.index.lock().damaged.retain(|id| !is_unneeded(*id));
     }
@@ -270,12 +277,12 @@ impl Shelf {
         (0..self.tiers.len()).map(move |tier| self.path(tier, id).with_extension(DAMAGED))
     }
 
-    /// The look takes the file's own lock for a moment, so no reader may come meanwhile.
+    /// Briefly takes the file's lock, so `_naming` must keep new readers out.
     pub(super) fn has_readers(&self, _naming: &Naming<'_>, tier: usize, id: ArtifactId) -> bool {
         File::open(self.path(tier, id)).is_ok_and(|file| try_lock(&file).is_err())
     }
 
-    /// Those of the files that `is_unneeded` names which have no readers, and that nobody has asked for since then.
+    /// Returns the unneeded files that have no readers and were last requested before `since`.
     pub(super) fn idle(
         &self,
         since: Instant,
@@ -293,7 +300,7 @@ impl Shelf {
         unneeded
     }
 
-    /// Removes these files, but for those that anybody has asked for `since` then.
+    /// Removes the files, except those requested after `since`.
     pub(super) fn remove(&self, ids: &[ArtifactId], since: Option<Instant>) {
         for id in ids {
             let naming = self.naming.lock();
@@ -309,7 +316,7 @@ impl Shelf {
         self.remove_abandoned();
     }
 
-    /// Has a file with an artifact's name removed soon.
+    /// Schedules a sealed file for removal.
     pub(super) fn abandon(&self, _naming: &Naming<'_>, path: &Path) {
         let nameless = take_name(path);
         self.index.lock().abandoned.extend(nameless);
@@ -326,13 +333,13 @@ impl Shelf {
         index.files.is_empty() && index.abandoned.is_empty() && index.damaged.is_empty()
     }
 
-    /// A child that another test forks would keep the locks of a shelf that is dropped.
+    /// A child forked by another test would otherwise keep the locks of a dropped store.
     #[cfg(test)]
     pub(super) fn unlock_cold(&self) {
         self._cold_locks.iter().for_each(|dir| dir.unlock().expect("it was locked"));
     }
 
-    /// The room that is taken.
+    /// Returns the space in use.
     pub fn usage(&self) -> Usage {
         let index = self.index.lock();
         let draft_bytes = index.drafts.values().map(|(_, bytes)| bytes).sum();
@@ -356,13 +363,14 @@ impl Entry {
     }
 }
 
-/// Takes its name from a file that is to go, since the same artifact may be fetched again; returns where it lies now.
+/// Renames a file that awaits removal, since the same artifact may be fetched again. Returns the
+/// new path.
 fn take_name(path: &Path) -> Option<PathBuf> {
     let nameless = unfinished_in(path.parent().unwrap_or(path));
     match fs::rename(path, &nameless) {
         Ok(()) => return Some(nameless),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        // A full disk may have no room for a name.
+        // A rename can fail on a full disk.
         Err(_) => remove_file(path),
     }
     None
@@ -402,17 +410,17 @@ pub(super) fn list(tier: &Path) -> io::Result<Vec<(PathBuf, Option<ArtifactId>, 
     Ok(found)
 }
 
-/// The artifacts of which a tier has a damaged file.
+/// Lists the artifacts that have a quarantined file in a tier.
 fn list_damaged(tier: &Path) -> impl Iterator<Item = ArtifactId> + use<> {
     let paths = fs::read_dir(tier).into_iter().flatten().flatten().map(|entry| entry.path());
     let damaged = paths.filter(|path| path.extension().is_some_and(|ending| ending == DAMAGED));
     damaged.filter_map(|path| ArtifactId::parse(path.file_stem()?.to_str()?))
 }
 
-/// Makes a tier's directory, if it is not there, so that it survives a power loss.
+/// Durably creates a tier's directory if it is missing.
 ///
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn make_tier(tier: &Path) -> io::Result<()> {
     if !tier.is_dir() {
         DirBuilder::new().recursive(true).mode(0o700).create(tier)?;
@@ -421,10 +429,10 @@ pub fn make_tier(tier: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a whole file its name in its directory. Both are on the medium afterwards.
+/// Renames a complete file to its final name, and syncs it and its directory.
 ///
 /// # Errors
-/// The system's.
+/// I/O errors.
 pub fn put_in_place(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(SEALED_MODE))?;
     file.sync_all()?;
@@ -432,10 +440,10 @@ pub fn put_in_place(file: &File, from: &Path, id: ArtifactId) -> io::Result<()> 
     File::open(from.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// The directories of all tiers of the stopped node in `dir`.
+/// Returns the tier directories of the stopped node in `dir`.
 ///
 /// # Errors
-/// The note of its cold tiers cannot be read.
+/// The list of cold tiers cannot be read.
 pub fn tiers_of(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok([dir.join(DIR)].into_iter().chain(cold::noted(dir)?).collect())
 }

@@ -1,8 +1,8 @@
-//! Room for a new file, and the moves of files between the tiers.
+//! Space reservation for new files, and moves between tiers.
 //!
-//! A new file comes into the highest tier that has room, or can get it. The files that were read longest ago move one
-//! tier down for that. A file that was read twice moves up, in the place of files that were read before both times.
-//! A file with readers stays, since its room would not become free.
+//! A new file goes to the highest tier that has space or can free some by demoting its least
+//! recently read files. A file that was read twice is promoted, displacing files last read before
+//! both reads. A file with readers is not demoted, since that would free no space.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -18,12 +18,12 @@ use crate::ops::host;
 use crate::ops::units::human_bytes;
 use crate::shard::shares::Shares;
 
-/// The most files of a node. The list of their ids has to fit into one message.
+/// Maximum files per node. The list of their ids must fit in one message.
 const FILES_MAX: usize = 100_000;
-/// Artifacts leave an eighth of a medium to the log and to others, and at most this.
+/// Artifacts leave an eighth of a device free for the log and other users, capped at this.
 const HEADROOM_BYTES: u64 = 256 << 20;
 
-/// Which files may move down to make room.
+/// Which files may be demoted to free space.
 #[derive(Clone, Copy)]
 enum GiveWay {
     Any,
@@ -31,8 +31,9 @@ enum GiveWay {
 }
 
 impl Shelf {
-    /// Finds room for so many bytes, and has `make` put an unfinished file at the path that it is given. A file that
-    /// `is_there` takes no more of the hot tier's medium, and can be in no other tier.
+    /// Reserves `len_bytes` and calls `make` to create the draft at the chosen path. `is_there`
+    /// means that the file already exists on the hot tier's device: it needs no more space there,
+    /// and cannot go to another tier.
     pub(super) fn reserve(
         &self,
         len_bytes: u64,
@@ -65,7 +66,7 @@ impl Shelf {
         made.map(|()| path)
     }
 
-    /// Enters a draft into a tier that has room for it now.
+    /// Records a reservation in `tier` if it has enough free space.
     fn take_room(&self, tier: usize, new: (u64, bool)) -> Option<PathBuf> {
         let _reserving = self.reserving.lock();
         if self.short_bytes(tier, new) > 0 {
@@ -77,7 +78,7 @@ impl Shelf {
         Some(path)
     }
 
-    /// Puts a copy in the place of the draft at `path`. Nobody else has ever had the copy open.
+    /// Replaces the draft at `path` with a copy that no other process has opened.
     pub(super) fn replace_with_copy(&self, path: &Path) -> io::Result<()> {
         let (tier, len_bytes) = self.index.lock().drafts.get(path).copied().unwrap_or_default();
         {
@@ -101,7 +102,7 @@ impl Shelf {
         copied
     }
 
-    /// The bytes that artifacts may still take of a tier's medium.
+    /// Returns the space on a tier's device that is still available to artifacts.
     fn spare_bytes(&self, tier: usize) -> u64 {
         let Ok(room) = host::room(&self.tiers[tier]) else { return 0 };
         let shares =
@@ -170,7 +171,8 @@ impl Shelf {
             && self.short_bytes(tier, new) == 0
     }
 
-    /// The files of a tier that give way, with their lengths; None if they free less than so many bytes.
+    /// Returns the files to demote, with their sizes, or `None` if they would free less than
+    /// `bytes`.
     fn least_used(
         &self,
         tier: usize,
@@ -201,7 +203,7 @@ impl Shelf {
         None
     }
 
-    /// Copies a file into another tier, and then removes the former one; false if it stays.
+    /// Copies a file to another tier and removes the original. Returns whether it moved.
     fn move_to(&self, id: ArtifactId, tier: usize) -> bool {
         let Some((from, checks)) = self.tier_of(id).zip(self.checks_of(id)) else { return false };
         let (unfinished, old, new) =
@@ -218,7 +220,7 @@ impl Shelf {
             );
         }
         let naming = self.naming.lock();
-        // A reader may have come meanwhile. On the way up it goes on with the former file.
+        // A reader may have opened it meanwhile. After a promotion, that reader keeps the old file.
         let moves = copied.is_ok() && (tier < from || !self.has_readers(&naming, from, id));
         let is_same = self.checks_of(id).is_some_and(|now| Arc::ptr_eq(&now, &checks));
         let mut index = self.index.lock();
@@ -230,7 +232,7 @@ impl Shelf {
         }
         index.abandoned.push(unfinished);
         drop(index);
-        // A file that was fetched anew meanwhile may have the very name of the copy.
+        // A file refetched meanwhile may have the same path as the copy.
         if is_moved || self.tier_of(id) != Some(tier) {
             self.abandon(&naming, if is_moved { &old } else { &new });
         }
@@ -239,7 +241,7 @@ impl Shelf {
         is_moved
     }
 
-    /// Moves one file up that has been read twice, if it finds room.
+    /// Promotes one file that has been read twice, if space can be found.
     pub(super) fn promote(&self) {
         let _arranging = self.arranging.lock();
         let (id, entry, first_use) = {
@@ -253,7 +255,7 @@ impl Shelf {
             (*id, entry.clone(), first_use)
         };
         let _ = make_tier(&self.tiers[0]);
-        // The lock keeps it from giving way itself.
+        // Pin the file so that it is not demoted itself.
         let _reader = self.keeper(id);
         let has_room = |tier: &usize| {
             self.make_room(*tier, (entry.len_bytes, false), GiveWay::ReadBefore(first_use))
@@ -275,7 +277,7 @@ mod tests {
     use crate::artifacts::Draft;
     use crate::artifacts::shelf::{Asker, Bounds};
 
-    /// A shelf whose hot tier has room for two files of 100 bytes.
+    /// Opens a store whose hot tier holds two files of 100 bytes.
     fn shelf(dir: &Path, has_cold: bool) -> Arc<Shelf> {
         let cold: Vec<_> = has_cold.then(|| dir.join("cold")).into_iter().collect();
         Arc::new(
@@ -342,7 +344,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let before = shelf(dir.path(), true);
         let ids = [1, 2, 3].map(|byte| put(&before, byte).expect("room"));
-        // Two moves and a draft that were cut short, and a file of somebody else.
+        // Two interrupted moves, an interrupted draft, and an unrelated file.
         std::fs::write(before.path(0, ids[0]), "cut").expect("a part");
         std::fs::copy(before.path(0, ids[2]), before.path(1, ids[2])).expect("a copy");
         std::fs::write(unfinished_in(&before.tiers[1]), "half").expect("a draft");

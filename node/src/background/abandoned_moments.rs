@@ -1,5 +1,5 @@
-//! Drops the snapshots of backups whose beginning was interrupted: where data are spread over several shards, a
-//! backup takes one of all of them for some seconds, and the node that was to drop it may have died.
+//! Drops snapshots left by interrupted backups. A backup of sharded data holds a snapshot of all
+//! shards for a few seconds, and the node that should drop it may crash.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::Argv;
@@ -9,22 +9,22 @@ use cairn_store::layout::backup::MOMENTS;
 use crate::routing::client::ShardClient;
 use crate::shard::backup::MOMENT_WITHIN;
 
-/// No backup needs one for so long.
+/// Longer than any backup needs its snapshot.
 const LIFE_MS: u64 = MOMENT_WITHIN.as_millis() as u64 * 3 / 2;
 
-/// Whether a snapshot is a backup's that is not wanted any more.
+/// Whether a snapshot belongs to a backup and is too old to be in use.
 fn is_abandoned(snapshot: &Snapshot, now_ms: u64) -> bool {
     snapshot.name.starts_with(MOMENTS) && snapshot.taken_ms + LIFE_MS < now_ms
 }
 
-/// Has those dropped that are left over, if this node leads.
+/// Drops abandoned backup snapshots, if this node leads.
 pub async fn drop_moments(way: &mut ShardClient<'_>) {
     let replica = way.replica();
     if !replica.leads() {
         return;
     }
     let now_ms = replica.wall_ms();
-    // Damage is told by whoever scrubs.
+    // The scrubber reports corruption.
     let mut there = replica.read().store().snapshots().unwrap_or_default();
     there.retain(|snapshot| is_abandoned(snapshot, now_ms));
     for snapshot in there {
@@ -36,7 +36,7 @@ pub async fn drop_moments(way: &mut ShardClient<'_>) {
         let spec = CommandId::SnapshotDrop.spec();
         way.batch().push_write(spec, 0, Argv::from(&argv[..]), false);
         way.run().await;
-        // Should it have failed, the next look finds it again.
+        // On failure, the next pass retries.
         way.batch().take_replies(&mut Vec::new());
     }
 }

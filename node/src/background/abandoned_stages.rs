@@ -1,8 +1,8 @@
-//! Frees pieces of long arguments whose command will never come: the node that staged them died, or
-//! it is not known what became of one of them.
+//! Frees staged chunks of large arguments whose command will never arrive: the staging node
+//! crashed, or a chunk's outcome is unknown.
 //!
-//! Only who leads looks, and goes by what it has seen itself. Whoever stages goes on at once, and
-//! asks for ten seconds at most until somebody leads: when for longer nothing has come, nothing will.
+//! Only the leader checks, using its own observations. A staging node sends chunks back to back and
+//! waits at most ten seconds for a leader, so a stage that is idle for longer is abandoned.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,26 +16,26 @@ use crate::ops::clock;
 use crate::routing::client::ShardClient;
 use crate::shard::replica::Replica;
 
-/// How often to look.
+/// Poll interval.
 pub const EVERY: Duration = Duration::from_secs(1);
-/// When for so long no piece has come they go, all of them.
+/// All stages are dropped when no chunk has arrived for this long.
 const QUIET: Duration = Duration::from_secs(15);
-/// Nobody takes so long for one: it goes though others come.
+/// A stage this old is dropped even while others are active.
 const LIFE: Duration = Duration::from_secs(600);
-/// Looked at, and dropped, at once.
+/// Maximum stages examined and dropped per pass.
 const AT_ONCE: usize = 1024;
 
-/// The arguments that are being staged, as they were found when this was last looked at.
+/// The staged arguments seen in the last pass.
 #[derive(Debug, Default)]
 pub struct AbandonedStages {
-    /// Each with its length, and when it was first seen.
+    /// Length and first-seen time, by stage id.
     seen: BTreeMap<u64, (u64, Instant)>,
-    /// When that last changed.
+    /// When `seen` last changed.
     changed: Option<Instant>,
 }
 
 impl AbandonedStages {
-    /// Notes what there is, by number and length; returns what is to go.
+    /// Records the current stages (id to length) and returns the ids to drop.
     fn judge(&mut self, now: Instant, found: &BTreeMap<u64, u64>) -> Vec<u64> {
         let seen = |(id, len): (&u64, &u64)| {
             let first = self.seen.get(id).map_or(now, |(_, first)| *first);
@@ -53,7 +53,7 @@ impl AbandonedStages {
     }
 }
 
-/// Has what is left over dropped, if this node leads.
+/// Drops abandoned stages, if this node leads.
 pub async fn drop_abandoned(way: &mut ShardClient<'_>, abandoned: &mut AbandonedStages) {
     if !way.replica().leads() {
         *abandoned = AbandonedStages::default();
@@ -67,18 +67,18 @@ pub async fn drop_abandoned(way: &mut ShardClient<'_>, abandoned: &mut Abandoned
     let spec = CommandId::InternalDropStages.spec();
     way.batch().push_encoded(spec, |out| encode_drop_stages(out, &old));
     way.run().await;
-    // Should it have failed, the next look finds them again.
+    // On failure, the next pass retries.
     way.batch().take_replies(&mut Vec::new());
 }
 
-/// What is staged, by number and length.
+/// Returns the length of each stage, by id.
 fn staged(replica: &Replica) -> BTreeMap<u64, u64> {
     let engine = replica.read();
     let mut found = BTreeMap::new();
     if engine.store().len(Db::STAGE) == 0 {
         return found;
     }
-    // Damage is met, and told, by whoever reads what is staged.
+    // Corruption is reported by the command that reads the stage.
     let _ = scan_but_users(&engine.store().view(), &mut |record| {
         if let SystemRecord::Staged(id) = SystemRecord::named(&record.key()?) {
             found.insert(id, record.value().len());
@@ -106,7 +106,7 @@ mod tests {
         assert!(judge(124, &[(7, 20), (9, 1)]).is_empty());
         assert!(judge(138, &[(7, 20), (9, 1)]).is_empty());
         assert_eq!(judge(139, &[(7, 20), (9, 1)]), [7, 9]);
-        // Others come and go for ever.
+        // Other stages stay active throughout.
         for second in (140..700).step_by(10) {
             assert!(judge(second, &[(7, 20), (9, second)]).is_empty());
         }

@@ -1,6 +1,6 @@
-//! What is done for a replica again and again: its leader reclaims what has expired, evicts what is too much,
-//! has indexes take in keys that were there before them, drops what was staged for nothing, or held for a backup
-//! that did not begin, and has what consumers left unacknowledged given to those who wait for it.
+//! Periodic maintenance of a replica. The leader expires and evicts keys, backfills indexes, drops
+//! abandoned stages and backup snapshots, and delivers claimable pending stream entries to blocked
+//! consumers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::routing::client::ShardClient;
 use crate::routing::router::Router;
 use crate::shard::batch::Submission;
 
-/// Ticks between two looks for what was staged and is not wanted.
+/// Ticks between checks for abandoned stages.
 const LEFTOVERS_TICKS: u64 =
     (abandoned_stages::EVERY.as_millis() / expiry::EVERY.as_millis()) as u64;
-/// After so many of a start nobody goes on with a peer's pool that was arriving before it.
+/// Ticks after startup at which a partly received snapshot is no longer expected to resume.
 const ARRIVAL_TICKS: u64 = 60 * LEFTOVERS_TICKS;
 
-/// Those of one replica.
+/// Maintenance state of one replica.
 #[derive(Default)]
 struct Chores {
     submission: Arc<Submission>,
@@ -37,7 +37,8 @@ struct Chores {
 }
 
 impl Chores {
-    /// Does what is due at that tick, one every [`expiry::EVERY`]; `expires` says whether keys are reclaimed.
+    /// Runs the work due at `tick`; ticks are [`expiry::EVERY`] apart. `expires` enables active
+    /// expiry.
     async fn tick(
         &mut self,
         router: &Arc<Router>,
@@ -51,7 +52,7 @@ impl Chores {
         self.read.append(&mut replica.read().recency().take_databases());
         if replica.leads() {
             databases::note_uses(&mut way, &mut self.read).await;
-            // A database must not go for a read that could not be noted.
+            // A database must not expire because a read could not be logged.
             if self.read.is_empty() {
                 databases::tend(&mut way, stats, homes, &mut self.indexer, expires).await;
             }
@@ -80,7 +81,7 @@ impl Chores {
     }
 }
 
-/// Does them for ever.
+/// Runs maintenance forever.
 pub async fn keep(
     router: Arc<Router>,
     stats: Arc<Stats>,

@@ -1,5 +1,6 @@
-//! A leader's work for databases with a root block: it has their reads noted in the log, and sees to those that are
-//! due. They may have expired keys, too much content, an index that waits, or a deadline that has passed.
+//! Leader maintenance of databases with a root block: logs their reads and services those that are
+//! due. A due database may have expired keys, exceed its limit, await an index backfill, or have
+//! expired itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,20 +17,21 @@ use crate::ops::{clock, entropy};
 use crate::routing::client::ShardClient;
 use crate::shard::eviction::push_evictions;
 
-/// Databases of one proposal: about a millisecond under the lock.
+/// Databases per proposal: about a millisecond under the lock.
 const DATABASES_AT_ONCE: usize = 128;
-/// Expired keys of one proposal.
+/// Expired keys per proposal.
 const KEYS_AT_ONCE: usize = 256;
-/// The time that one tick may spend on due databases: as for expired keys.
+/// Time budget per tick, as for active expiry.
 const AT_MOST: Duration = Duration::from_millis(25);
 
-/// Has the uses of these databases agreed on; those that could not be stay in the set.
+/// Commits the reads of these databases to the log. Those that fail stay in the set.
 pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     while !read.is_empty() {
         let some: Vec<Db> = read.iter().take(DATABASES_AT_ONCE).copied().collect();
         some.iter().for_each(|db| push(way, &DatabaseChange::Use, *db));
         for &db in some.iter().filter(|db| db.member() >= Db::CLASSIC) {
-            // A snapshot from before the fourth engine is not due although its index waits.
+            // A snapshot from before engine version 4 is not marked due while its index awaits
+            // backfill.
             if way.replica().read().waits_to_index(db) {
                 push(way, &DatabaseChange::Tend, db);
             }
@@ -46,7 +48,7 @@ pub async fn note_uses(way: &mut ShardClient<'_>, read: &mut BTreeSet<Db>) {
     }
 }
 
-/// Sees to the databases that are due, as far as there is time. `expires` says whether keys are reclaimed.
+/// Services due databases within the time budget. `expires` enables active expiry.
 pub(super) async fn tend(
     way: &mut ShardClient<'_>,
     stats: &Stats,
@@ -70,20 +72,21 @@ pub(super) async fn tend(
             let victims = victims.find(|victims| !victims.is_empty());
             (due, expired, slice, victims)
         };
-        // The same ones stay due while their keys cannot be read, or are not to be reclaimed.
+        // Databases stay due while their keys are unreadable or active expiry is off.
         let has_work = !expired.is_empty() || slice.is_some() || victims.is_some();
         if due.is_empty() || due == last && !has_work {
             return;
         }
         if let Some(slice) = slice.as_ref().filter(|slice| slice.needs_trial) {
-            // A trial cannot have the other operations.
+            // Speculative execution needs a batch without the other operations.
             indexer.run(way, slice).await;
         }
         expiry::push_expired(way, &expired);
         if let Some(slice) = slice.filter(|slice| !slice.needs_trial) {
             way.batch().push_encoded(CommandId::InternalIndex.spec(), |out| slice.encode(out));
         }
-        // One family gives up keys at a time. All stay due meanwhile, since others may have to.
+        // Evict from one family at a time. All stay due meanwhile, since others may need eviction
+        // too.
         match &victims {
             Some(victims) => push_evictions(&mut way.batch(), victims),
             None => push_tends(way, homes, &due).await,
@@ -94,7 +97,7 @@ pub(super) async fn tend(
 }
 
 async fn push_tends(way: &mut ShardClient<'_>, homes: &mut Homes, due: &[Db]) {
-    // Users know a home by its name, or else by its number.
+    // User records refer to a home by name, or else by number.
     let mortal: Vec<Option<Vec<u8>>> = {
         let engine = way.replica().read();
         let name = |db: Db| {

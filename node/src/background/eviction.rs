@@ -1,4 +1,4 @@
-//! Gives up keys where there is more content than the limit admits, and changes the limit.
+//! Background eviction, and changes of the memory limit.
 
 use std::time::Duration;
 
@@ -10,12 +10,11 @@ use crate::routing::client::ShardClient;
 use crate::shard::eviction::push_evictions;
 use crate::shard::replica::Replica;
 
-/// How long the house-keeping may evict between two ticks: as for expired keys.
+/// Time budget per tick, as for active expiry.
 const AT_MOST: Duration = Duration::from_millis(25);
-/// Content that one proposal of [`shrink`] gives up.
+/// Bytes evicted per proposal of [`shrink`].
 const SHRINK_BYTES: u64 = 1 << 20;
-/// Gives up keys until the content is what `limit_bytes` admits, as far as the policy allows, for
-/// `at_most` so long.
+/// Evicts keys, as the policy allows, until the data fits `limit_bytes` or `at_most` has elapsed.
 async fn shrink(way: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Duration>) {
     let start = clock::now();
     while at_most.is_none_or(|most| start.elapsed() < most) {
@@ -27,13 +26,13 @@ async fn shrink(way: &mut ShardClient<'_>, limit_bytes: u64, at_most: Option<Dur
         way.run().await;
         let effects = way.batch().take_replies(&mut Vec::new());
         if effects.evicted == 0 {
-            // The replica has stopped, or they went another way.
+            // The replica has stopped, or the keys were already deleted.
             return;
         }
     }
 }
 
-/// Keys that have to go under that limit, a part of them at a time.
+/// Returns the next batch of keys to evict to meet `limit_bytes`.
 fn too_much(replica: &Replica, limit_bytes: u64) -> Victims {
     let rules = replica.eviction();
     let engine = replica.read();
@@ -45,14 +44,14 @@ fn too_much(replica: &Replica, limit_bytes: u64) -> Victims {
     engine.choose_victims(rules, bytes, draw, &Going::default()).unwrap_or_default()
 }
 
-/// House-keeping: gives up what is above the limit, as after a start with a lower one.
+/// Evicts data above the limit, for example after a restart with a lower limit.
 pub async fn relieve(way: &mut ShardClient<'_>) {
     let limit_bytes = way.replica().read().store().limit_bytes();
     shrink(way, limit_bytes, Some(AT_MOST)).await;
 }
 
-/// Changes the memory limit. Under an evicting policy what is too much for a lower one goes first,
-/// so that writes find room meanwhile and afterwards.
+/// Changes the memory limit. With an eviction policy, evicts down to a lower limit first, so that
+/// writes keep succeeding.
 pub async fn set_limit(way: &mut ShardClient<'_>, limit_bytes: u64) {
     shrink(way, limit_bytes, None).await;
     let spec = CommandId::InternalMemory.spec();

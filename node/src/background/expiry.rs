@@ -1,5 +1,5 @@
-//! Proposes the reclaiming of keys whose time has passed, and of fields of hashes. Reads do not see them either way; this
-//! gives their space back.
+//! Active expiry: proposes the deletion of expired keys and hash fields. Reads already ignore them;
+//! this frees their space.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use crate::ops::clock;
 use crate::ops::metrics::{Counter, Shard as Stats};
 use crate::routing::client::ShardClient;
 
-/// How often to look.
+/// Poll interval.
 pub const EVERY: Duration = Duration::from_millis(100);
-/// Keys and fields of one turn: some hundred microseconds under the lock.
+/// Keys and fields per batch: a few hundred microseconds under the lock.
 const KEYS_AT_ONCE: usize = 128;
-/// Keys that cannot be read and are passed over at one time: they stay, and are met again and again.
+/// Maximum unreadable keys skipped per cycle. They are never deleted, so they recur.
 const UNREADABLE_AT_ONCE: u64 = 1024;
-/// The part of [`EVERY`] that may be spent on it, as in Redis a quarter.
+/// Time budget per cycle: a quarter of [`EVERY`], as in Redis.
 const AT_MOST: Duration = Duration::from_millis(25);
 
-/// Reclaims, time after time.
+/// State of active expiry between cycles.
 #[derive(Debug, Default)]
 pub struct Reclaimer {
     passed_over: PassedOver,
@@ -28,7 +28,7 @@ pub struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Reclaims what has expired, as far as there is time.
+    /// Deletes expired keys within the time budget.
     pub async fn reclaim(&mut self, way: &mut ShardClient<'_>, stats: &Stats) {
         let start = clock::now();
         let mut unreadable = 0;
@@ -36,7 +36,7 @@ impl Reclaimer {
             let expired = self.choose(way);
             unreadable += expired.unreadable;
             if !expired.has_more {
-                // The next time begins at the start again.
+                // The next cycle starts from the beginning.
                 self.passed_over = PassedOver::default();
             }
             let is_in_vain = !expired.is_empty() && !run(way, &expired, stats).await;
@@ -61,15 +61,15 @@ impl Reclaimer {
     }
 }
 
-/// Has the shard's clock set back where it is far ahead and nobody writes: whoever makes an entry looks
-/// at the clock first, so one that does nothing will do.
+/// Resets the clock of an idle shard if it is far ahead. Every proposal checks the clock, so a
+/// no-op suffices.
 pub async fn look_at_clock(way: &mut ShardClient<'_>) {
     if way.replica().is_clock_ahead() {
         propose_nothing(way).await;
     }
 }
 
-/// Has an entry made of what else there is to propose.
+/// Proposes a no-op, which forces an entry with any pending internal operations.
 pub async fn propose_nothing(way: &mut ShardClient<'_>) {
     let spec = CommandId::InternalExpire.spec();
     way.batch().push_encoded(spec, |out| encode_expire(out, Db(0), []));
@@ -77,14 +77,14 @@ pub async fn propose_nothing(way: &mut ShardClient<'_>) {
     way.batch().take_replies(&mut Vec::new());
 }
 
-/// Has them deleted. False when none was: the replica has stopped, or another leader's clock is behind,
-/// and it is of no use to ask again.
+/// Deletes the expired keys. Returns false if none was deleted: the replica has stopped or another
+/// leader's clock is behind, so a retry is pointless.
 async fn run(way: &mut ShardClient<'_>, expired: &Expired, stats: &Stats) -> bool {
     push_expired(way, expired);
     run_pushed(way, stats).await
 }
 
-/// Adds the operations that delete them.
+/// Adds the operations that delete the expired keys and fields.
 pub(super) fn push_expired(way: &mut ShardClient<'_>, expired: &Expired) {
     let spec = CommandId::InternalExpire.spec();
     expired.encode(|encode| way.batch().push_encoded(spec, encode));
@@ -92,7 +92,7 @@ pub(super) fn push_expired(way: &mut ShardClient<'_>, expired: &Expired) {
     expired.encode_fields(|encode| way.batch().push_encoded(spec, encode));
 }
 
-/// Has the batch executed, and counts what has expired; false when nothing has.
+/// Executes the batch and updates the expiry counters. Returns whether anything expired.
 pub(super) async fn run_pushed(way: &mut ShardClient<'_>, stats: &Stats) -> bool {
     way.run().await;
     let effects = way.batch().take_replies(&mut Vec::new());

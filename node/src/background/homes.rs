@@ -1,5 +1,5 @@
-//! Tells the homes of users from other databases. A home keeps its rules beyond its deadline, and a session's database
-//! leaves nothing behind.
+//! Distinguishes users' homes from other databases. An expired home keeps its rules, whereas a
+//! session's database is removed entirely.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use cairn_store::hash::siphash13;
 use crate::ops::clock;
 use crate::routing::Shards;
 
-/// The users are read anew after so many times the time that this took, at the earliest.
+/// Minimum delay between reloads, as a multiple of the last reload's duration.
 const REST_TIMES: u32 = 20;
 
-/// The ways into the records of users, which a higher floor owns.
+/// Accessors for the user records, which a higher layer owns.
 #[derive(Clone, Copy)]
 pub struct UserRecords {
-    /// Counts their changes.
+    /// Returns the change counter of the records.
     pub changes: fn(View<'_>) -> u64,
     /// Returns the homes of some users from a cursor on, and the next cursor; 0 is the end.
     pub homes: fn(View<'_>, u64) -> (Names, u64),
@@ -35,7 +35,7 @@ pub struct Homes {
 }
 
 impl Homes {
-    /// Nothing is read before a database with a deadline is due.
+    /// Nothing is loaded until a database with a TTL is due.
     pub fn new(shards: Shards, records: UserRecords) -> Homes {
         Homes {
             shards,
@@ -47,7 +47,7 @@ impl Homes {
         }
     }
 
-    /// Reads them anew if users have changed.
+    /// Reloads the homes if users have changed.
     pub(super) async fn refresh(&mut self) {
         let (first, start, mut cursor) = (self.shards.first().replica(), clock::now(), 0);
         first.stand_by().await;
@@ -63,7 +63,7 @@ impl Homes {
                 break;
             }
             cursor = next;
-            // Only so many users are worth a rest.
+            // Back off only if the users span several pages.
             self.rest = start.elapsed() * REST_TIMES;
             tokio::task::yield_now().await;
         }

@@ -1,4 +1,4 @@
-//! Has indexes take in the keys that were there before them, while clients go on.
+//! Online index backfill: indexes the keys that existed before an index was created.
 
 use std::time::{Duration, Instant};
 
@@ -9,33 +9,34 @@ use super::expiry::EVERY;
 use crate::ops::clock;
 use crate::routing::client::ShardClient;
 
-/// The part of [`EVERY`] that may be spent on it.
+/// Time budget per [`EVERY`].
 const AT_MOST: Duration = EVERY.checked_div(4).expect("four is not zero");
-/// Writers wait during the trial of a slice, so one that has found no room is not repeated for so long.
+/// Delay before retrying a slice that did not fit, because its speculative execution blocks
+/// writers.
 const TRIAL_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The background indexing of one replica.
 #[derive(Default)]
 pub(super) struct Indexer {
-    /// When the last trial was refused.
+    /// When speculative execution last rejected a slice.
     refused_at: Option<Instant>,
 }
 
 impl Indexer {
-    /// Takes in slice after slice, as far as there is time.
+    /// Indexes slices within the time budget.
     pub(super) async fn take_in(&mut self, way: &mut ShardClient<'_>) {
         let start = clock::now();
         while start.elapsed() < AT_MOST {
             let slice = way.replica().read().next_to_index();
             let Some(slice) = slice.filter(|slice| self.may_run(slice)) else { return };
             if !self.run(way, &slice).await {
-                // There was no room, or another node leads: a later tick tries again.
+                // Out of space, or no longer the leader: a later tick retries.
                 return;
             }
         }
     }
 
-    /// False for a slice that has to wait for its trial.
+    /// False for a slice that needs speculative execution during the backoff.
     pub(super) fn may_run(&self, slice: &Slice) -> bool {
         !slice.needs_trial || self.refused_at.is_none_or(|at| at.elapsed() > TRIAL_BACKOFF)
     }

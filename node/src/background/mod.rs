@@ -1,4 +1,4 @@
-//! What a leader proposes by itself.
+//! Background maintenance that a leader proposes.
 
 pub mod abandoned_moments;
 pub mod abandoned_stages;

@@ -1,13 +1,14 @@
-//! Brings keys to the shards that are to have them, while clients read and write them.
+//! Live migration of keys between shards.
 //!
-//! The leader of the shard that has them does it, some slots at a time: it copies what is there, then what has
-//! changed meanwhile, again and again until that is little. Then it gives them away, copies the rest, and has
-//! the other shard take them. In between nobody has them, and clients wait: for as long as the last few changes
-//! take. Whoever leads next finds in the shard's own state what was given away and has not arrived, and goes
-//! on with that; [`cairn_engine::UnitsChange`] tells why nothing can come out wrong.
+//! The source shard's leader migrates a few slots at a time. It copies their keys, then repeatedly
+//! copies the changes since the last pass until few remain. It then releases ownership, copies the
+//! rest, and has the target take ownership. In between, no shard owns the slots and clients wait. A
+//! new leader finds released but unfinished units in the shard's state and resumes;
+//! [`cairn_engine::UnitsChange`] has the safety argument.
 //!
-//! Database 0 has its indexes in many shards. A shard gets them once, with the first slot that the map gives it, and
-//! takes no other slot before that. From then on clients' commands keep them up ([`cairn_engine::Redefinition`]).
+//! The indexes of database 0 span shards. A shard receives their definitions once, with the first
+//! slot that the map assigns to it, and accepts no other slot before that. Client commands then
+//! keep them current ([`cairn_engine::Redefinition`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,33 +40,33 @@ use crate::shard::batch::{Submission, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::Replica;
 
-/// Between two looks whether anything is to be moved.
+/// Interval between checks for pending migrations.
 const LOOK: Duration = Duration::from_millis(50);
-/// After an error.
+/// Delay after an error.
 const AGAIN: Duration = Duration::from_millis(500);
-/// What is moved at once: bytes, and slots. A database from 1 on goes whole.
+/// Maximum size of a chunk. Databases other than 0 always migrate whole.
 const CHUNK_BYTES: u64 = 8 << 20;
-/// Where there is little room left fewer bytes go at once, down to so many: a chunk lies in both shards until it has
-/// arrived.
+/// Minimum chunk size. Chunks shrink when space is low, because a chunk occupies both shards until
+/// it has migrated.
 const CHUNK_BYTES_LEAST: u64 = 64 << 10;
 const CHUNK_UNITS: u16 = 1024;
-/// The weight of a database beside its keys, so that a few thousand go at once at most.
+/// Fixed cost per database, which limits a chunk to a few thousand databases.
 const DATABASE_BYTES: u64 = 2 << 10;
-/// Bytes of the operations that travel together.
+/// Target size of one batch of operations.
 const BODY_BYTES: usize = 256 << 10;
-/// A byte of an index takes so many times as long to write or to delete as a byte of a key.
+/// Cost of writing or deleting an index byte, relative to a key byte.
 const INDEX_TIMES: u64 = 8;
 const WEIGHT_MAX: u64 = 32;
-/// Changes that may be left when clients begin to wait.
+/// Cutover, which blocks clients, starts once a pass copies at most this many changes.
 const FEW: usize = 64;
-/// After each piece so many times as long as that took is the clients', while there are some, that is to say
-/// from so many commands a second on. Nobody rests while clients wait.
+/// Sleep this multiple of each batch's duration, to leave time for clients. Applies from `BUSY_OPS`
+/// commands per second, and never during cutover.
 const RESTS: u32 = 2;
 const BUSY_OPS: u64 = 1000;
-/// How often changes are followed before clients have to wait for more than a few.
+/// Maximum copy passes before cutover is forced.
 const PASSES: usize = 12;
 
-/// The operations that make keys in another shard.
+/// A batch of operations that creates keys in the target shard.
 struct Body {
     ops: Vec<u8>,
     count: usize,
@@ -79,43 +80,44 @@ impl Body {
     }
 }
 
-/// Where a run stands among the slots of database 0 that its new shard is to have.
+/// A run's position among the slots of database 0 assigned to the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arrival {
-    /// It has the first of them, and brings the definitions of indexes.
+    /// The run contains the first slot, and carries the index definitions.
     First,
-    /// It waits for the first.
+    /// The run must wait for the first slot.
     Early,
-    /// The shard has some already, or the run has none.
+    /// The target already has slots, or the run has none.
     Later,
 }
 
-/// Moves what a shard has to those that are to have it.
+/// Migrates a shard's keys to the shards that the map assigns them to.
 pub struct Mover {
     shard: Arc<Router>,
     shards: Shards,
     stats: Arc<Stats>,
     metrics: Arc<Metrics>,
-    /// Who knows already which scripts and settings there are.
+    /// Targets that already have the shared scripts and settings.
     told: Vec<ShardId>,
-    /// By that revision of the map nothing was to be moved, with its units standing so.
+    /// The map revision and unit states for which there was nothing to migrate.
     settled: Option<(u64, Arc<Units>)>,
-    /// How much is moved at once for now.
+    /// Current chunk size.
     chunk_bytes: u64,
 }
 
 impl Mover {
-    /// Of what `shard` has.
+    /// Creates the migrator for the source `shard`.
     pub fn new(shard: Arc<Router>, shards: Shards, metrics: Arc<Metrics>) -> Mover {
         let (stats, told, chunk_bytes) = (metrics.shard(), Vec::new(), CHUNK_BYTES);
         Mover { shard, shards, stats, metrics, told, settled: None, chunk_bytes }
     }
 
-    /// Moves whatever is to be moved, for as long as the node has a replica of the shard.
+    /// Runs migrations for as long as the node has a replica of the shard.
     pub async fn keep(mut self) {
         let mut last_error = String::new();
         loop {
-            // A replica that is out of the table may be put back, and gets no new mover then.
+            // A replica removed from the routing table may be put back, and gets no new migrator
+            // then.
             if self.replica().stop_reason().is_some() {
                 return;
             }
@@ -143,7 +145,7 @@ impl Mover {
         self.replica().executor()
     }
 
-    /// Moves some; false when there is nothing to be moved.
+    /// Migrates one chunk. Returns false if there is nothing to migrate.
     async fn turn(&mut self) -> Result<bool, String> {
         if !self.shards.is_spread() || !self.replica().leads() || !self.replica().is_in_term() {
             self.told.clear();
@@ -155,7 +157,7 @@ impl Mover {
             _ => None,
         });
         if let Some((run, to)) = given {
-            // An earlier leader gave it away, or the other shard could not be reached.
+            // A previous leader released the run, or the target was unreachable.
             self.bring(run, to, None).await?;
             return Ok(true);
         }
@@ -183,7 +185,7 @@ impl Mover {
         moved.map(|()| true)
     }
 
-    /// What is to be moved next, and where to.
+    /// Returns the next run to migrate, and its target.
     fn next_chunk(&self, map: &ShardMap, is_own: impl Fn(Unit) -> bool) -> Option<(Run, ShardId)> {
         let own = self.replica().shard();
         // Units only go to newer shards, which have higher numbers. A map that names an older one is out of date: this
@@ -209,8 +211,8 @@ impl Mover {
         Some((Run { first, last }, to))
     }
 
-    /// How many bytes a byte of this shard's keys counts as. Clients wait while a body is indexed, and while a chunk
-    /// leaves its indexes.
+    /// Returns the cost factor of this shard's key bytes. Clients wait while a batch is indexed and
+    /// while a chunk is unindexed.
     fn weight(&self) -> u64 {
         let engine = self.replica().read();
         let index_bytes = engine.index_bytes();
@@ -223,7 +225,7 @@ impl Mover {
         way.ok_or_else(|| format!("shard {to} is not known here yet"))
     }
 
-    /// Moves what clients use meanwhile.
+    /// Migrates a run while clients keep using it.
     async fn move_live(&mut self, run: Run, to: ShardId, arrival: Arrival) -> Result<(), String> {
         let (way, term) = (self.way(to)?, self.replica().term());
         if !self.told.contains(&to) {
@@ -247,14 +249,14 @@ impl Mover {
             }
             let start = self.executor().now();
             self.give(run, to).await?;
-            // If the definitions have changed meanwhile, all is copied anew behind those that count.
+            // If the definitions changed meanwhile, resend them and copy everything again.
             let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
             self.bring(run, to, before.map(|before| (attempt, before, term))).await?;
             let gap = self.executor().now() - start;
             tracing::debug!("{run} went to shard {to}; nobody had it for {gap:?}");
             return Ok(());
         }
-        // It has them already, and this shard only thought that it still had.
+        // The target already owns the run; this shard's state was stale.
         self.give(run, to).await?;
         self.bring(run, to, None).await
     }
@@ -264,7 +266,8 @@ impl Mover {
         self.change(&own, UnitsChange::Give(to), run, 0).await.map(drop)
     }
 
-    /// Brings what was given away: all of it, or what has changed since `known` was copied in that attempt.
+    /// Transfers a released run: all of it, or only the changes since the root that the `known`
+    /// attempt copied.
     async fn bring(
         &self,
         run: Run,
@@ -274,8 +277,9 @@ impl Mover {
         let way = self.way(to)?;
         if let Some((attempt, before, term)) = known {
             if self.replica().term() != term {
-                // Others have led in between, and this replica may lack what they acknowledged, or have another
-                // pool by now. Whoever leads finds what was given away, and brings all of it.
+                // Other nodes have led since, so this replica may lack writes they acknowledged, or
+                // have a different pool. The current leader finds the released run and transfers
+                // all of it.
                 return Err("another node has led meanwhile".to_owned());
             }
             return self.arrive(&way, run, attempt, Some(&before)).await;
@@ -290,12 +294,12 @@ impl Mover {
                 }
                 self.arrive(&way, run, attempt, None).await
             }
-            // It has arrived, and only that was not heard here.
+            // The target already took ownership, but its reply was lost.
             _ => self.clear(run).await,
         }
     }
 
-    /// Copies the last of what was given away, and has the other shard take it.
+    /// Copies the rest of a released run and has the target take ownership.
     async fn arrive(
         &self,
         way: &Way,
@@ -308,7 +312,7 @@ impl Mover {
         if !is_given || !self.replica().leads() || !self.replica().is_in_term() {
             return Err("another node leads by now".to_owned());
         }
-        // Nothing of it changes here any more.
+        // The run can no longer change here.
         let last = Arc::new(self.replica().pin(&self.stats));
         self.copy(way, attempt, run, &last, before, false).await?;
         self.change(way, UnitsChange::Take(attempt), run, 0).await?;
@@ -316,7 +320,7 @@ impl Mover {
         self.clear(run).await
     }
 
-    /// Gives up what lies here of units that have arrived.
+    /// Deletes the local copy of migrated units.
     async fn clear(&self, run: Run) -> Result<(), String> {
         let own = Way::Here(Arc::clone(&self.shard));
         let deadlines = {
@@ -328,7 +332,7 @@ impl Mover {
         self.change(&own, UnitsChange::Clear, run, deadlines).await.map(drop)
     }
 
-    /// Has a shard agree on how units stand; what it answers.
+    /// Commits a change of unit ownership in a shard and returns its reply.
     async fn change(
         &self,
         way: &Way,
@@ -346,7 +350,7 @@ impl Mover {
         integer_in(&reply).map_err(|error| error.text().into_owned())
     }
 
-    /// Has a shard execute what `fill` puts into a batch; the replies.
+    /// Executes the batch built by `fill` on a shard and returns the replies.
     async fn ask(
         &self,
         way: &Way,
@@ -364,7 +368,7 @@ impl Mover {
         Ok(reply)
     }
 
-    /// Copies what has changed in some units since `before`, or all of it; how many keys that were.
+    /// Copies the changes to a run since `before`, or all of it. Returns the number of keys copied.
     async fn copy(
         &self,
         way: &Way,
@@ -381,7 +385,8 @@ impl Mover {
                 encode(&now.view(), before.as_ref(), run, bodies)
             }
         };
-        // Receipts go apart from keys: a body with them could have no trial.
+        // Dedup records are sent separately: a batch that contains them cannot be executed
+        // speculatively.
         let receipts = read(|now, before, _, bodies| encode_receipts(now, before, bodies));
         let receipts = self.fill(way, attempt, run, may_rest, receipts);
         let (told, copied) =
@@ -389,7 +394,8 @@ impl Mover {
         told.and(copied)
     }
 
-    /// Has the other shard execute what `read` makes, in transactions of the attempt; how many steps that were.
+    /// Executes the operations produced by `read` on the target, in transactions tagged with
+    /// `attempt`. Returns their number.
     async fn fill(
         &self,
         way: &Way,
@@ -413,7 +419,7 @@ impl Mover {
                 Ok(runtime) => {
                     runtime.spawn_blocking(cut).await.map_err(|error| error.to_string())?
                 }
-                // A simulation has one thread. Its few bodies fit in the channel.
+                // The simulation is single-threaded. Its few batches fit in the channel.
                 Err(_) => self.executor().aside(cut).await.ok_or("reading has panicked")?,
             }
         };
@@ -433,7 +439,8 @@ impl Mover {
             let mut left = vec![ops];
             while let Some(ops) = left.pop() {
                 match self.put(way, &ops).await {
-                    // One with steps of a family has no trial, and the bound of its indexes may be too high.
+                    // A batch with family operations is not executed speculatively, and the
+                    // estimate for its indexes may be too high.
                     Err(why) if Cause::of(&why).is_some_and(Cause::lacks_room) => {
                         let (first, second) = halves(&ops).ok_or(why)?;
                         left.extend([second, first]);
@@ -449,12 +456,12 @@ impl Mover {
         Ok(copied)
     }
 
-    /// Has the other shard execute one body.
+    /// Executes one batch on the target.
     async fn put(&self, way: &Way, ops: &[u8]) -> Result<(), String> {
         let mut submission = Submission::new();
         let mut client = ShardClient::to(way, 0, &self.stats, &mut submission);
         let text = |error: WireError| error.text().into_owned();
-        // A long value goes ahead in pieces, as a client's does.
+        // Large values are staged in chunks, like a client's.
         let is_long = ops.len() > staging::OPERATION_BYTES;
         let shorter = match is_long {
             true => staging::stage_transaction(&mut client, ops).await.map_err(text)?,
@@ -521,8 +528,8 @@ impl Mover {
         Definitions::of(&self.replica().read().store().view(), Db(0))
     }
 
-    /// Gives a shard without slots the definitions of database 0, in the place of any that it has from before; returns
-    /// them.
+    /// Sends the index definitions of database 0 to a shard without slots, replacing any leftovers.
+    /// Returns them.
     async fn tell_definitions(
         &self,
         way: &Way,
@@ -539,7 +546,7 @@ impl Mover {
         Ok(definitions)
     }
 
-    /// Tells a shard of the scripts, the functions and the settings that all shards share.
+    /// Sends the target the scripts, functions and settings that all shards share.
     async fn tell_settings(&self, way: &Way) -> Result<(), String> {
         let mut ops = Vec::new();
         let mut settings = Vec::new();
@@ -583,7 +590,7 @@ impl Mover {
     }
 }
 
-/// How much is moved at once after a chunk of `bytes` has arrived, or has not.
+/// Returns the next chunk size after a chunk of `bytes` succeeded or failed.
 fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
     match failed {
         None => (bytes * 2).min(CHUNK_BYTES),
@@ -594,7 +601,7 @@ fn next_chunk_bytes(bytes: u64, failed: Option<&String>) -> u64 {
     }
 }
 
-/// Two bodies that do together what this one does; None if it has one step.
+/// Splits a batch in two. Returns `None` if it has a single operation.
 fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let ops: Vec<&[u8]> = runs(body, 1).collect();
     let (head, steps) = ops.split_first().filter(|(_, steps)| steps.len() > 1)?;
@@ -602,7 +609,7 @@ fn halves(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     Some(([*head, &first.concat()].concat(), [*head, &second.concat()].concat()))
 }
 
-/// Cuts operations into bodies.
+/// Groups operations into batches.
 struct Cutter<'p> {
     body: Body,
     body_bytes: usize,
@@ -625,7 +632,7 @@ impl Bodies for Cutter<'_> {
     }
 }
 
-/// The strings of a reply that is an array of them.
+/// Parses a reply that is an array of bulk strings.
 fn bulks_in(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let behind_line = |bytes: &[u8]| Some(bytes.iter().position(|byte| *byte == b'\n')? + 1);
     let (mut bulks, (_, mut rest)) = (Vec::new(), elements(reply)?);

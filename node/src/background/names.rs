@@ -1,4 +1,4 @@
-//! Has the names removed whose databases are gone.
+//! Removes the names of databases that no longer exist.
 
 use cairn_engine::{NamesChange, names};
 use cairn_protocol::command::CommandId;
@@ -8,17 +8,17 @@ use cairn_store::Db;
 
 use crate::routing::client::ShardClient;
 
-/// All slots have their turn in less than two minutes.
+/// A full sweep takes less than two minutes.
 const SLOTS_A_TICK: u64 = 16;
 
-/// Sweeps the slots whose turn it is at that tick.
+/// Sweeps the slots scheduled for `tick`.
 pub async fn sweep(way: &mut ShardClient<'_>, tick: u64) {
     let first = (tick * SLOTS_A_TICK % u64::from(SLOTS)) as u16;
     for slot in (first..first + SLOTS_A_TICK as u16).filter_map(SlotId::new) {
         let (replica, db) = (way.replica(), database::placeholder(slot));
         let engine = replica.read();
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
-        // The scrubber tells of damage.
+        // The scrubber reports corruption.
         if engine.has(Db(db), b"")
             && matches!(names::swept(engine.store(), slot, now_ms), Ok(Some(_)))
         {

@@ -1,4 +1,4 @@
-//! Has old receipts forgotten, and keeps those of clients within their budget.
+//! Expires old dedup records, and keeps those of clients within their budget.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::once::SenderKind;
@@ -8,17 +8,17 @@ use crate::routing::client::ShardClient;
 /// Ticks between the starts of two sweeps.
 const SWEEP_TICKS: u64 = 50;
 
-/// How far the sweep of each kind of senders has come.
+/// The sweep cursor of each sender kind.
 #[derive(Debug, Default)]
 pub struct Sweep([Option<u64>; 2]);
 
 impl Sweep {
-    /// Does one step of it.
+    /// Advances the sweep by one step.
     pub async fn step(&mut self, way: &mut ShardClient<'_>, tick: u64) {
         for (kind, cursor) in SenderKind::ALL.into_iter().zip(&mut self.0) {
             *cursor = cursor.or(tick.is_multiple_of(SWEEP_TICKS).then_some(0));
             let replica = way.replica();
-            // The scrubber tells of damage.
+            // The scrubber reports corruption.
             let Ok(Some(op)) = replica.read().sweep_receipts(kind, cursor, replica.wall_ms())
             else {
                 continue;

@@ -1,5 +1,5 @@
-//! Keeps the record of use of a replica that evicts: as large as its keys need, over a restart, and at a follower as its
-//! leader has it. So a cache knows its hot keys after a restart and after a failover.
+//! Maintains the access metadata used for eviction: resizes it with the key count, persists it, and
+//! syncs it from leader to followers. A cache thus knows its hot keys after a restart or failover.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,20 +15,20 @@ use crate::routing::router::Router;
 use crate::shard::recency_file::RecencyFile;
 use crate::shard::replica::Replica;
 
-/// Between two looks at the number of keys.
+/// Interval between checks of the key count.
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two reports of a follower's reads to its leader.
+/// Interval at which a follower reports its reads to the leader.
 const REPORTED_EVERY: Duration = Duration::from_millis(100);
-/// Between two rounds of a follower, and two copies on a disk: so long at the least, ...
+/// Minimum intervals between a follower's syncs, and between saves to disk.
 const LEARNED_EVERY: Duration = Duration::from_millis(500);
 const SAVED_EVERY: Duration = Duration::from_secs(2);
-/// ... and so many times as long as the last one took.
+/// The same intervals are also at least these multiples of the last run's duration.
 const LEARNED_RESTS: u32 = 20;
 const SAVED_RESTS: u32 = 100;
-/// A use may be noted so long after the time that it has.
+/// An access may be recorded this long after its timestamp.
 const LATE_MS: u64 = 50;
 
-/// Does that for as long as the replica is there.
+/// Maintains the access metadata until the replica stops.
 pub async fn keep(router: Arc<Router>) {
     let report = async {
         while !router.replica().is_alone() && router.replica().stop_reason().is_none() {
@@ -65,16 +65,16 @@ async fn keep_record(router: &Router) {
     }
 }
 
-/// Sees to the record's size and its file.
+/// Manages the size and the file of the access metadata.
 struct Keeper {
     replica: Arc<Replica>,
     file: Option<RecencyFile>,
     has_begun: bool,
-    /// The record has the place that it can get, until its size changes.
+    /// The metadata has its final backing storage until it is resized.
     is_placed: bool,
-    /// The file's copy has the changes up to then, ...
+    /// Time of the last change included in the file.
     saved_ms: u64,
-    /// ... and the next is not made before this.
+    /// Earliest time of the next save.
     saves_at: Instant,
 }
 
@@ -107,12 +107,12 @@ impl Keeper {
             let left = file.and_then(|file| file.open(is_in_memory, usage.capacity_bytes));
             self.is_placed = left.is_some_and(|cells| self.replace(&old, cells));
             if self.is_placed && !self.replica.eviction().is_on() {
-                // The databases that it was kept for have not been written to yet.
+                // The databases that it was saved for have not been written to yet.
                 old.serve_databases();
             }
         } else if !self.is_placed || len != old.cells().len() {
             let mapped = file.filter(|_| is_in_memory).and_then(|file| {
-                // An older file would tell the next process of uses that are long past.
+                // An old file would give the next process stale access times.
                 file.create(len, spare_bytes).inspect_err(|_| file.remove()).ok()
             });
             let is_mapped = mapped.is_some();
@@ -127,8 +127,8 @@ impl Keeper {
         }
     }
 
-    /// Has a record in `cells` take the place of the old one, which clients use meanwhile. False if the cells hold
-    /// something else.
+    /// Replaces `old`, which stays in use meanwhile, with metadata stored in `cells`. Returns false
+    /// if their contents are incompatible.
     fn replace(&self, old: &Recency, cells: Cells) -> bool {
         let start_ms = self.replica.wall_ms();
         let Some(new) = old.successor(cells, start_ms).map(Arc::new) else { return false };

@@ -1,4 +1,5 @@
-//! A leader weighs the snapshots and branches of tenants that have written, and puts the results into the log.
+//! The leader measures the space used by the snapshots and branches of tenants that have written,
+//! and logs the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,14 +17,15 @@ use crate::routing::router::Router;
 /// The pause between two rounds, and the time that a round may take.
 const PAUSE: Duration = Duration::from_millis(100);
 const AT_MOST: Duration = Duration::from_millis(10);
-/// A history with more blocks is weighed in another thread, without the lock.
+/// A history with more blocks is measured on another thread, without the lock.
 const BLOCKS_IN_PLACE: u64 = 2000;
-/// A tenant rests for so many times the time of its weighing, unless its writes are about to be refused for that.
+/// Delay before a tenant is measured again, as a multiple of the last measurement's duration.
+/// Ignored if its writes are about to be rejected.
 const REST_TIMES: u32 = 50;
-/// That is so once it has replaced this part of its limit.
+/// A measurement is urgent once the tenant has overwritten its limit divided by this.
 const URGENT_PART: u64 = 8;
 
-/// Weighs for ever.
+/// Runs the measurements forever.
 pub async fn keep(router: Arc<Router>, stats: Arc<Stats>) {
     let (replica, mut submission) = (router.replica(), Arc::default());
     let (mut waiting, mut resting, mut last) = (BTreeSet::new(), BTreeMap::new(), Db(0));
@@ -54,7 +56,7 @@ pub async fn keep(router: Arc<Router>, stats: Arc<Stats>) {
             }
             waiting.remove(&db);
             resting.insert(db, begun + begun.elapsed() * REST_TIMES);
-            // One of the others has its turn in any case.
+            // Always measure at least one non-urgent tenant.
             if number >= urgent {
                 last = db;
                 if start.elapsed() > AT_MOST {
@@ -76,7 +78,7 @@ fn is_urgent(view: &View<'_>, db: Db) -> Result<bool, StoreError> {
     Ok(limit_bytes > 0 && view.history(db)?.unweighed_bytes() > limit_bytes / URGENT_PART)
 }
 
-/// None after damage, of which the scrubber tells.
+/// Returns `None` on corruption, which the scrubber reports.
 async fn weigh(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange> {
     let replica = router.replica();
     replica.stand_by().await;
@@ -90,7 +92,7 @@ async fn weigh(router: &Router, stats: &Stats, db: Db) -> Option<DatabaseChange>
 
 fn weigh_within(view: &View<'_>, db: Db, blocks_max: u64) -> Option<DatabaseChange> {
     let (history, weight) = (view.history(db).ok()?, view.weigh(db, blocks_max).ok()??);
-    // One byte stays unweighed while blocks are being freed, so that the family has another turn.
+    // Leave one byte unmeasured while blocks are being freed, so that the family is measured again.
     let at = history.replaced_bytes.saturating_sub((!weight.is_settled).into());
     Some(DatabaseChange::Weighed { bytes: weight.bytes, at })
 }

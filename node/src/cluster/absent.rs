@@ -1,8 +1,8 @@
-//! Members that are gone for long, and still count.
+//! Warns about voters that have been unreachable for a long time.
 //!
-//! Nobody leaves a cluster by staying away: whether a voter will come back only its operator knows, and
-//! to go on without it by itself would let two halves of a cluster do so. So its leader says that it is
-//! missed, what that costs, and how it is taken out.
+//! Voters are never removed automatically: only the operator knows whether one will return, and
+//! both sides of a partition could remove each other. The leader logs the absence, its effect on
+//! the quorum, and the removal command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,15 +12,14 @@ use cairn_protocol::ids::NodeId;
 
 use crate::shard::replica::{GroupMember, Replica};
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// Says which members of `replica`'s group are gone for long, when this node leads. Ends with the node.
+/// Warns about long-absent voters of `replica`'s group while this node leads. Runs forever.
 pub async fn keep(replica: &Arc<Replica>) {
     let mut told = BTreeSet::new();
     loop {
         tokio::time::sleep(LOOK).await;
-        // Whoever leads next says it again.
+        // The next leader warns again.
         let members = if replica.leads() { replica.members() } else { Vec::new() };
         for line in news(&members, &mut told) {
             tracing::warn!("{line}");
@@ -28,7 +27,7 @@ pub async fn keep(replica: &Arc<Replica>) {
     }
 }
 
-/// A line for each voter that is gone and was not told of.
+/// Returns a warning for each absent voter not yet reported.
 fn news(members: &[GroupMember], told: &mut BTreeSet<NodeId>) -> Vec<String> {
     let voters = members.iter().filter(|member| member.is_voter);
     let (count, there) = (voters.clone().count(), voters.clone().filter(|m| m.is_there()).count());

@@ -1,15 +1,15 @@
-//! How a cluster is born from equal command lines, exactly once, and how a node joins one.
+//! Cluster bootstrap, exactly once from identical command lines, and joining an existing cluster.
 //!
-//! A node that belongs to no cluster introduces itself to every address of `--join`, and to those who
-//! introduced themselves to it, again and again. It has met who answers, under its own id, where it
-//! says that it is reached. Who finds a cluster asks to join it. When `--expect` nodes, none of which
-//! has a cluster, have all met the same nodes, the one with the least id founds: it asks the others to
-//! be the first members of a new cluster with it, and that one is born only when all have agreed.
+//! A node without a cluster repeatedly introduces itself to every `--join` address and to the nodes
+//! that contacted it. A peer counts as discovered once it answers, with its own id, at its
+//! advertised address. A node that finds a cluster asks to join it. When `--expect` nodes without a
+//! cluster have all discovered the same set, the lowest id becomes the founder. It asks the others
+//! to be founding members, and the cluster exists only once all have agreed.
 //!
-//! Two cannot be born that have a node in common. Who agrees keeps that, durably, and agrees to no
-//! other founder's until it knows that nothing came of it; who founds agrees to none meanwhile. The
-//! founder keeps the birth before it tells anybody, and the others ask it until they hear of it. A
-//! founder that was started anew, or asks for another cluster, has given the earlier one up.
+//! No node can found two clusters. A node persists its promise, and makes none to another founder
+//! until it knows that the attempt failed; a founder makes none during its own attempt. The founder
+//! persists the result before revealing it, and the others poll until they learn it. A founder that
+//! restarts, or proposes another cluster, has abandoned its earlier attempt.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,59 +26,57 @@ use crate::ops::config::PEER_PORT_OFFSET;
 use crate::raft::timeouts::Timeouts;
 use crate::transport::{CallError, SharedTransport};
 
-/// Between two rounds of introductions.
+/// Interval between rounds of introductions.
 const ROUND: Duration = Duration::from_millis(200);
-/// Between two lines that say the same while a node waits for the others.
+/// Interval between identical log lines while waiting for other nodes.
 const SAID_AGAIN: Duration = Duration::from_secs(10);
-/// Who has not been heard of for so long is not waited for: it may have been started with other
-/// options since.
+/// A peer is forgotten after this much silence: it may have restarted with other options.
 const SILENT: Duration = Duration::from_secs(5);
-/// How long one answer may take.
+/// Timeout of one request.
 const ANSWER: Duration = Duration::from_millis(1500);
-/// How long one may take that is kept on disk first, behind whatever else that is writing.
+/// Timeout of a request that the peer must persist first, possibly behind other disk writes.
 const KEPT: Duration = Duration::from_secs(10);
-/// How long a node may take to answer where it says that it is reached: less, for whoever asks to
-/// join waits for that.
+/// Timeout for probing a node's advertised address. Shorter, because a join request waits for it.
 const FOUND_WITHIN: Duration = Duration::from_secs(1);
-/// Round trips until one that was dialled has answered: a handshake, in which it may have to show first
-/// that its address is its own, a Hello, the question.
+/// Round trips for a request on a new connection: handshake with possible address validation,
+/// Hello, and the request.
 const DIALLED: u32 = 5;
-/// Introductions of its own that a node knows again: as many as can be on their way.
+/// Number of self-addressed introductions remembered: the most that can be in flight.
 const HEARD_ITSELF_MAX: usize = 64;
 
-/// Why a node that comes back under its id without what it had is not taken in.
+/// Error for a node that rejoins under its old id without its data.
 const LOST: &str = "a member of the cluster has the id of this node's certificate, and what it had is \
                     not in --dir: restore that, or have a certificate with another id issued; without \
                     certificates of your own start it with an empty --dir";
 
-/// What a node says of itself.
+/// This node's bootstrap settings.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// HOST:PORT at which peers reach it.
     pub advertise: String,
     /// The addresses of `--join`; its own may be among them.
     pub join: Vec<String>,
-    /// How many nodes a new cluster waits for; 0: none is to be born of this node.
+    /// Number of nodes that a new cluster waits for. With 0 this node only joins.
     pub expect: u32,
-    /// Bytes it offers.
+    /// This node's capacity.
     pub capacity_bytes: u64,
-    /// How far the others are.
+    /// Timeouts scaled to the peer round-trip time.
     pub timeouts: Timeouts,
 }
 
-/// Who this node is, and what it has on its way.
+/// This node's identity and any bootstrap attempt in progress.
 #[derive(Debug)]
 struct Own {
     file: IdentityFile,
-    /// The cluster that it founds: others are being asked, and nothing is decided.
+    /// The cluster that this node is proposing, while undecided.
     founding: Option<ClusterId>,
-    /// Another node is where the founder was that it has agreed with. It may agree with others, and
-    /// still belongs to that cluster if it finds that it was born before.
+    /// A different node now answers at the founder's address. This node may promise another
+    /// founder, but still joins the first cluster if that turns out to exist.
     is_orphan: bool,
 }
 
 impl Own {
-    /// The cluster that it is a member of, or would be if that is born.
+    /// Returns the cluster that this node belongs to, is founding, or has promised to found.
     fn stands_for(&self) -> ClusterId {
         let Identity { cluster, promised, .. } = &self.file.identity;
         let promised = promised.as_ref().map(|found| found.cluster);
@@ -88,19 +86,19 @@ impl Own {
         *cluster
     }
 
-    /// What it has agreed to, and others may count on.
+    /// Returns the promise that still binds this node, if any.
     fn bound(&self) -> Option<&Found> {
         self.file.identity.promised.as_ref().filter(|_| !self.is_orphan)
     }
 
-    /// Belongs to a cluster that is born with these first members.
+    /// Persists membership in the newly founded cluster.
     fn be_born(&mut self, found: Found) -> Result<(), String> {
         let Found { cluster, members: first, .. } = found;
         let identity = self.file.identity.clone();
         self.file.keep(Identity { cluster, first, promised: None, ..identity })
     }
 
-    /// Is free again, if it has not agreed to another one since.
+    /// Withdraws the promise to `cluster`, unless it was superseded.
     fn take_back(&mut self, cluster: ClusterId) -> Result<(), String> {
         let identity = self.file.identity.clone();
         if !self.has_agreed_to(cluster) {
@@ -116,58 +114,58 @@ impl Own {
     }
 }
 
-/// A node without a cluster that answered where it says that it is reached.
+/// A node without a cluster that answered at its advertised address.
 #[derive(Clone, Debug)]
 struct Met {
     address: String,
     expect: u32,
-    /// Whom it has met itself.
+    /// The nodes that it has discovered.
     met: Vec<NodeId>,
     at: Instant,
 }
 
-/// What others have said of late.
+/// Recent discovery results.
 #[derive(Debug, Default)]
 struct Around {
     met: BTreeMap<NodeId, Met>,
-    /// Where nodes say that they are reached: they are to be asked there.
+    /// Advertised addresses to probe.
     said: BTreeMap<NodeId, (String, Instant)>,
-    /// Why nobody was met there in the last round, by address.
+    /// Why discovery failed in the last round, by address.
     unmet: BTreeMap<String, String>,
 }
 
-/// A node's part in its cluster's birth.
+/// A node's bootstrap state.
 pub struct Birth {
     plan: Plan,
     own: Mutex<Own>,
     around: Mutex<Around>,
-    /// By what this process knows its own introductions again, the latest.
+    /// Nonces of the latest introductions received from this node's own id.
     heard_itself: Mutex<VecDeque<NodeId>>,
 }
 
 impl Birth {
-    /// Of the node in `file`.
+    /// Creates the state for the node identified by `file`.
     pub fn new(plan: Plan, file: IdentityFile) -> Birth {
         let own = Mutex::new(Own { file, founding: None, is_orphan: false });
         Birth { plan, own, around: Mutex::default(), heard_itself: Mutex::default() }
     }
 
-    /// Who this node is by now.
+    /// Returns this node's current identity.
     pub fn identity(&self) -> Identity {
         self.own.lock().file.identity.clone()
     }
 
-    /// This node, and where it says that it is reached.
+    /// Returns this node's id and advertised address.
     pub fn me(&self) -> Member {
         Member { node: self.identity().node, address: self.plan.advertise.clone() }
     }
 
-    /// How long one answer may take: whoever is asked may have to dial this node first.
+    /// Returns the request timeout, which allows for the peer dialing back first.
     pub(super) fn patience(&self) -> Duration {
         self.plan.timeouts.allow(ANSWER, 2 * DIALLED)
     }
 
-    /// The same where `least` does for peers that are near.
+    /// Like [`Self::patience`], with `least` as the timeout for nearby peers.
     pub(super) fn patience_of(&self, least: Duration) -> Duration {
         self.plan.timeouts.allow(least, 2 * DIALLED)
     }
@@ -177,10 +175,10 @@ impl Birth {
         &self.plan.join
     }
 
-    /// Whether `node` answers at `address`.
+    /// Checks that `node` answers at `address`.
     ///
     /// # Errors
-    /// Why that is not so.
+    /// No node answers, or a different one does.
     pub async fn find(
         &self,
         transport: &SharedTransport,
@@ -196,7 +194,7 @@ impl Birth {
         }
     }
 
-    /// What this node says of itself.
+    /// Builds this node's introduction.
     pub(super) fn introduction(&self) -> Introduce {
         let me = self.me();
         let (expect, cluster) = (self.plan.expect, self.identity().cluster);
@@ -217,12 +215,12 @@ impl Birth {
         self.introduction()
     }
 
-    /// Whether an introduction with this mark came back to the process that had sent it.
+    /// Whether this process received its own introduction with the nonce `mark`.
     pub(super) fn has_heard_itself(&self, mark: NodeId) -> bool {
         self.heard_itself.lock().contains(&mark)
     }
 
-    /// Takes note of where a node says that it is reached, if a cluster may be born with it.
+    /// Records a node's advertised address, if it can be a founding member.
     fn note_said(&self, node: NodeId, other: &Introduce) {
         if node != self.identity().node && other.cluster.is_none() && other.expect > 0 {
             let address = other.member.address.clone();
@@ -233,10 +231,10 @@ impl Birth {
         }
     }
 
-    /// Answers who founds a cluster, and who asks whether the one that it agreed to is still to be.
+    /// Handles a founder's proposal, or a member's poll about the proposal it accepted.
     ///
     /// # Errors
-    /// That this node agrees could not be kept.
+    /// The promise cannot be persisted.
     pub fn found(&self, from: NodeId, found: &Found) -> Result<Founded, String> {
         let mut own = self.own.lock();
         let identity = own.file.identity.clone();
@@ -255,10 +253,10 @@ impl Birth {
         Ok(Founded { cluster: own.stands_for() })
     }
 
-    /// Looks for the others until this node belongs to a cluster.
+    /// Runs discovery until this node belongs to a cluster.
     ///
     /// # Errors
-    /// Its identity could not be kept, or is that of a member that lost what it had.
+    /// The identity cannot be persisted, or belongs to a member that lost its data.
     pub async fn seek(&self, transport: &SharedTransport) -> Result<Identity, String> {
         let (mut told, mut told_at) = (self.progress(), Instant::now());
         tracing::info!("{told}");
@@ -281,7 +279,7 @@ impl Birth {
         }
     }
 
-    /// Asks everybody once, and does what follows from the answers.
+    /// Runs one round of introductions and acts on the replies.
     async fn go_round(&self, transport: &SharedTransport) -> Result<(), String> {
         for address in self.ask_around(transport).await? {
             self.join_at(transport, &address, 3).await?;
@@ -295,7 +293,7 @@ impl Birth {
         self.found_if_all_agree(transport).await
     }
 
-    /// Introduces this node to everybody that it has heard of. Returns where it may join a cluster.
+    /// Introduces this node at every known address. Returns those with a cluster to join.
     async fn ask_around(&self, transport: &SharedTransport) -> Result<Vec<String>, String> {
         let request = Request::Introduce(self.introduction());
         let asked = self.addresses().into_iter().map(|address| {
@@ -303,7 +301,7 @@ impl Birth {
             async move { (address, answer.await) }
         });
         let answers = join_all(asked).await;
-        // Some rounds in which somebody does not answer.
+        // Long enough for several rounds with an unresponsive peer.
         let silent = self.plan.timeouts.allow(SILENT, 6 * DIALLED);
         self.around.lock().begin_round(silent);
         let mut clusters = Vec::new();
@@ -323,7 +321,7 @@ impl Birth {
         Ok(clusters)
     }
 
-    /// Where others are, or may be.
+    /// Returns all candidate peer addresses.
     fn addresses(&self) -> BTreeSet<String> {
         let promised = self.identity().promised.map_or_else(Vec::new, |found| found.members);
         let around = self.around.lock();
@@ -333,8 +331,8 @@ impl Birth {
         all.filter(|address| *address != self.plan.advertise).collect()
     }
 
-    /// Takes what the node at `address` says of itself; true if it has a cluster that this one may
-    /// join.
+    /// Handles the introduction of the node at `address`. Returns true if its cluster may be
+    /// joined.
     fn hear(&self, address: &str, node: NodeId, other: &Introduce) -> Result<bool, String> {
         if node == self.identity().node || other.member.node != node {
             return Ok(false);
@@ -358,7 +356,8 @@ impl Birth {
         Ok(false)
     }
 
-    /// A cluster is there. True if it is another one than this node has agreed to, and may be joined.
+    /// Handles the discovery of a cluster. Returns true if it is not the promised one and may be
+    /// joined.
     fn hear_of_cluster(&self, node: NodeId, cluster: ClusterId) -> Result<bool, String> {
         let mut own = self.own.lock();
         let Some(found) = own.file.identity.promised.clone() else { return Ok(true) };
@@ -366,7 +365,7 @@ impl Birth {
             own.be_born(found)?;
             return Ok(false);
         }
-        // That one cannot be born any more if one of its first members belongs to another.
+        // The promised cluster cannot form once one of its founding members belongs to another.
         let is_over = own.is_orphan || found.members.iter().any(|member| member.node == node);
         if is_over {
             own.take_back(found.cluster)?;
@@ -374,7 +373,7 @@ impl Birth {
         Ok(is_over)
     }
 
-    /// Asks the founder whether the cluster that this node agreed to is still to be.
+    /// Asks the founder whether the promised cluster is still being formed.
     async fn ask_founder(&self, transport: &SharedTransport, found: Found) -> Result<(), String> {
         let cluster = found.cluster;
         let Some(founder) = founder(&found).cloned() else {
@@ -382,7 +381,8 @@ impl Birth {
         };
         let asked = transport.ask_address(&founder.address, Request::Found(found), self.patience());
         match asked.await {
-            // Whoever has got its address may have agreed too, and know no more than this node.
+            // Trust only the founder: another node at its address may have promised too, and know
+            // no more.
             Ok((node, answer)) if node == founder.node => match answer {
                 Reply::Found(founded) if founded.cluster == cluster => Ok(()),
                 _ => self.own.lock().take_back(cluster),
@@ -412,7 +412,7 @@ impl Birth {
         self.around.lock().unmet.insert(address.to_owned(), why);
     }
 
-    /// How far it has come, and what is in the way that does not go away by waiting.
+    /// Describes the progress, and any misconfiguration that waiting cannot fix.
     fn progress(&self) -> String {
         let (around, expect) = (self.around.lock(), self.plan.expect);
         let tried = self.plan.join.join(", ");
@@ -437,7 +437,7 @@ impl Birth {
         text
     }
 
-    /// The end of a line that says that nodes were not met: why.
+    /// Returns a log suffix that explains why peers were not discovered.
     fn why_not(&self) -> String {
         let (me, around) = (self.me(), self.around.lock());
         let mut text = String::new();
@@ -465,7 +465,7 @@ impl Birth {
         text
     }
 
-    /// Asks the cluster that is found at `address` to take this node in.
+    /// Asks to join the cluster at `address`.
     async fn join_at(
         &self,
         transport: &SharedTransport,
@@ -479,7 +479,7 @@ impl Birth {
                     let mut own = self.own.lock();
                     let identity = own.file.identity.clone();
                     return match own.bound() {
-                        // It has agreed to be born with others meanwhile, who count on it.
+                        // This node has meanwhile promised to found another cluster.
                         Some(_) => Ok(()),
                         None => own.file.keep(Identity { cluster, promised: None, ..identity }),
                     };
@@ -509,7 +509,7 @@ impl Birth {
         }
     }
 
-    /// This node and those that it has met, the least id first.
+    /// Returns this node and the discovered ones, sorted by id.
     fn first_members(&self) -> Vec<Member> {
         let me = self.me();
         let around = self.around.lock();
@@ -520,8 +520,8 @@ impl Birth {
         members
     }
 
-    /// The first members of a new cluster, if the nodes expected have all met the same ones and this
-    /// one is the least, which founds.
+    /// Returns the founding members if all expected nodes have discovered the same set and this
+    /// node has the lowest id.
     fn agreed(&self) -> Option<Vec<Member>> {
         let members = self.first_members();
         let ids: Vec<NodeId> = members.iter().map(|member| member.node).collect();
@@ -534,8 +534,8 @@ impl Birth {
         (is_founder && self.around.lock().met.values().all(agrees)).then_some(members)
     }
 
-    /// Founds a cluster if it is this node's to do: asks the others, and keeps that it is born if all
-    /// of them agree. If one does not, nothing comes of it, and the next round may try another.
+    /// If this node is the founder, proposes a cluster and persists it once all members agree.
+    /// Otherwise the attempt is abandoned, and the next round may retry.
     async fn found_if_all_agree(&self, transport: &SharedTransport) -> Result<(), String> {
         let Some(members) = self.agreed() else { return Ok(()) };
         let found = Found { cluster: new_cluster(), shards: 1, members };
@@ -589,7 +589,7 @@ impl Birth {
 }
 
 impl Around {
-    /// Forgets who has been silent, and why nobody was met before.
+    /// Forgets silent peers and the last round's failures.
     fn begin_round(&mut self, silent: Duration) {
         self.met.retain(|_, met| met.at.elapsed() < silent);
         self.said.retain(|_, (_, at)| at.elapsed() < silent);
@@ -597,12 +597,12 @@ impl Around {
     }
 }
 
-/// Who founds a cluster of these first members.
+/// Returns the founder: the member with the lowest id.
 fn founder(found: &Found) -> Option<&Member> {
     found.members.iter().min_by_key(|member| member.node)
 }
 
-/// Whether a node agrees to be a first member of a cluster.
+/// Asks a node to be a founding member and returns whether it agrees.
 async fn agrees_to(
     transport: &SharedTransport,
     member: &Member,
@@ -618,7 +618,7 @@ async fn agrees_to(
     }
 }
 
-/// Why nobody answered at an address: which node that would have been is not known.
+/// Describes a failed call to an address, whose node id is unknown.
 fn why(error: CallError) -> String {
     match error {
         CallError::Unreachable { why, .. } => why,

@@ -1,5 +1,5 @@
-//! An operator's certificates end, and others are put into their place while the node runs: the files
-//! are read again and again, and what is new in them is used from then on.
+//! Hot reload of operator-issued peer certificates: the files are polled, and changes take effect
+//! without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,34 +11,33 @@ use crate::ops::clock;
 use crate::transport::quic::QuicTransport;
 use crate::transport::tls::Identity;
 
-/// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(60);
-/// From so many days before its end on a certificate is warned of, each day.
+/// Warn daily from this many days before a certificate expires.
 const WARN_DAYS: u64 = 14;
 
-/// Where they lie, and who proves itself with them.
+/// The certificate files and the transport that uses them.
 #[derive(Clone, Debug)]
 pub struct Certificates {
-    /// What uses them.
+    /// The transport to update.
     pub transport: Arc<QuicTransport>,
-    /// Whom they name.
+    /// The node id that the certificate must contain.
     pub node: NodeId,
     /// The authorities, the node's certificate, its key.
     pub files: [PathBuf; 3],
 }
 
-/// What was found at the last look.
+/// State of the last reload.
 #[derive(Debug, Default)]
 struct Seen {
     used: Option<Identity>,
     /// Why the files could not be used.
     failed: String,
-    /// What was warned of.
+    /// Days remaining at the last expiry warning.
     days: Option<u64>,
 }
 
 impl Certificates {
-    /// Looks after them, for as long as the node runs.
+    /// Polls the files for as long as the node runs.
     pub async fn keep(self) {
         let mut seen = Seen::default();
         loop {
@@ -47,7 +46,7 @@ impl Certificates {
         }
     }
 
-    /// Takes what is new in the files, and says when it ends if that is near. `now` is since 1970.
+    /// Reloads changed files and warns if expiry is near. `now` is Unix time.
     fn look(&self, seen: &mut Seen, now: Duration) {
         match self.take(seen.used.as_ref()) {
             Ok(None) => seen.failed.clear(),
@@ -59,7 +58,7 @@ impl Certificates {
                 }
                 *seen = Seen { used: Some(identity), ..Seen::default() };
             }
-            // Half of them may be new: it says so once.
+            // The files may be partly updated. Log each error once.
             Err(why) if why != seen.failed => {
                 tracing::warn!("certificates for peers were not read anew: {why}");
                 seen.failed = why;
@@ -75,7 +74,7 @@ impl Certificates {
         }
     }
 
-    /// Uses what is in the files if it is something else than before.
+    /// Installs the identity in the files if it differs from `used`.
     fn take(&self, used: Option<&Identity>) -> Result<Option<Identity>, String> {
         let [ca, certificate, key] = &self.files;
         let found = Identity::from_files(self.node, ca, certificate, key);
@@ -88,7 +87,7 @@ impl Certificates {
     }
 }
 
-/// What is said at `now` after 1970 of the certificate in `file`, which is `own`'s.
+/// Returns the validity warning for `own`'s certificate in `file`, at Unix time `now`.
 pub(super) fn warning(file: &Path, own: &Identity, now: Duration) -> String {
     let until = match own.trouble(now) {
         Some(trouble) => format!("is not good today, no peer believes this node: {trouble}"),
@@ -113,7 +112,7 @@ mod tests {
     use crate::transport::quic::{Limits, Options};
     use crate::transport::{BoxFuture, Incoming, Transport};
 
-    /// An authority of its own for each call, and certificates that end with the year 2029.
+    /// Issues certificates from a new CA, valid until the end of 2029.
     fn issue(dir: &Path, nodes: [u64; 2]) {
         let write =
             |name: String, text: String| std::fs::write(dir.join(name), text).expect("written");
@@ -157,7 +156,7 @@ mod tests {
         Certificates { transport, node, files }
     }
 
-    /// Whether one believes the other, on a new connection.
+    /// Whether `a` and `b` authenticate each other on a new connection.
     fn meets(a: &Certificates, b: &Certificates) -> bool {
         let introduce = Introduce {
             member: cairn_protocol::cluster::message::Member {

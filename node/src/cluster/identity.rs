@@ -1,8 +1,8 @@
-//! Who a node is: drawn at its first start as a member of a cluster, kept in `--dir`, and never
-//! given to another.
+//! A node's identity: generated at its first start in a cluster, stored in `--dir`, and never
+//! reused.
 //!
-//! `node.json` names the node, its cluster once it belongs to one, and the first members of a
-//! cluster that was born with it. A node that lost it is a new node.
+//! `node.json` holds the node id, the cluster id once known, and the founding members if the node
+//! is one. A node that loses the file is a new node.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,26 +14,25 @@ use serde_json::{Value, json};
 
 use crate::ops::{durable, entropy};
 
-/// Its name inside `--dir`.
+/// Name of the identity file in `--dir`.
 pub const FILE: &str = "node.json";
-/// What it holds while a backup is being restored there. No build starts a node on that.
+/// Contents of the file during a restore. No build starts a node on it.
 const UNFINISHED: &str = "{\"unfinished\": \"a backup is being restored here\"}\n";
 const VERSION: u64 = 1;
 
-/// Who a node is.
+/// A node's persistent identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Its id.
     pub node: NodeId,
     /// Its cluster, or [`ClusterId::NONE`].
     pub cluster: ClusterId,
-    /// The first members of its cluster, if it was one of them.
+    /// The cluster's founding members, if this node is one.
     pub first: Vec<Member>,
-    /// The cluster that it has agreed to be a first member of, while it does not know whether that one
-    /// was born: others may count on it, so that it must not be born with any other.
+    /// The cluster that this node promised to found, while the outcome is unknown. It must not
+    /// found another.
     pub promised: Option<Found>,
-    /// It has been a voter: others may count on what it has promised, and it must not come back
-    /// without that.
+    /// The node has been a voter, so it must not rejoin without its votes and acknowledged entries.
     pub has_voted: bool,
 }
 
@@ -43,12 +42,12 @@ pub fn new_cluster() -> ClusterId {
     ClusterId(id.to_le_bytes())
 }
 
-/// Whether a member of a cluster, or one that is to be, has its data in `dir`.
+/// Whether `dir` belongs to a current or joining cluster member.
 pub fn is_in(dir: &Path) -> bool {
     dir.join(FILE).exists()
 }
 
-/// Has `dir` say that a backup is being restored there: a node that starts on it refuses.
+/// Marks `dir` as being restored, which prevents a node from starting on it.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -56,12 +55,12 @@ pub fn mark_unfinished(dir: &Path) -> io::Result<()> {
     durable::write(&dir.join(FILE), UNFINISHED)
 }
 
-/// Whether a restore into `dir` has begun and did not come to its end.
+/// Whether `dir` holds an incomplete restore.
 pub fn is_unfinished(dir: &Path) -> bool {
     fs::read_to_string(dir.join(FILE)).is_ok_and(|text| text == UNFINISHED)
 }
 
-/// Removes the identity in `dir`, durably: what lies there is a lone node's.
+/// Durably removes the identity, which makes `dir` a standalone node's.
 ///
 /// # Errors
 /// The file cannot be removed.
@@ -74,7 +73,7 @@ pub fn remove(dir: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct IdentityFile {
     path: PathBuf,
-    /// As the file has it.
+    /// The persisted identity.
     pub identity: Identity,
 }
 
@@ -106,15 +105,15 @@ impl IdentityFile {
         Ok(Some(IdentityFile { path, identity }))
     }
 
-    /// The identity kept in `dir`; if there is none it is that of `given`, or drawn, and kept now.
+    /// Loads the identity in `dir`, or creates and persists one with the `given` or a random id.
     ///
     /// # Errors
     /// As [`IdentityFile::find`], or the file cannot be written.
     pub fn find_or_draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
         if let Some(found) = IdentityFile::find(dir)? {
             if found.identity.promised.is_some() {
-                // Others will hear of it again, and an earlier run may have ended before its name was
-                // durable. (The log does the same before a member says anything else.)
+                // The promise will be repeated to peers, and an earlier run may have crashed before
+                // the rename was durable. (The log does the same before a member sends anything.)
                 let synced = File::open(dir).and_then(|dir| dir.sync_all());
                 synced.map_err(|error| format!("cannot sync {}: {error}", dir.display()))?;
             }
@@ -133,7 +132,7 @@ impl IdentityFile {
         Ok(file)
     }
 
-    /// That of `node` in `dir`, with which a cluster begins; not kept yet.
+    /// Creates, without persisting it, the identity of a node that starts a new cluster.
     pub fn of_first(dir: &Path, node: NodeId) -> IdentityFile {
         let identity = Identity {
             node,
@@ -167,7 +166,7 @@ impl IdentityFile {
         Ok(None)
     }
 
-    /// Replaces it, durably: afterwards every start finds the new one.
+    /// Durably replaces the identity.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -191,7 +190,7 @@ fn show(identity: &Identity) -> String {
         "cluster": identity.cluster.to_string(),
         "first_members": members(&identity.first),
         "promised": promised,
-        // Earlier builds ask for it.
+        // Older builds require this field.
         "untold": [],
         "has_voted": identity.has_voted,
     });

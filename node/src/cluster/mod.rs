@@ -1,7 +1,6 @@
-//! Several nodes that are one cluster: who this node is, how a cluster is born, how a node joins
-//! one, and what answers the peers.
+//! Cluster membership: node identity, bootstrap, joining, and the peer RPC service.
 //!
-//! Imports `routing` and the rooms below it; never the server.
+//! Imports `routing` and the layers below it; never the server.
 
 pub mod absent;
 pub mod birth;
@@ -45,22 +44,22 @@ use report::Reporter;
 use service::{MessageTaker, Service};
 use shards::{Configure, Keeper};
 
-/// What came of looking for a cluster.
+/// The outcome of cluster discovery.
 pub enum Met {
-    /// Nothing was looked for: a node that was to meet nobody, and has no identity from earlier.
+    /// Standalone: the node has no seeds and no stored identity.
     Alone,
-    /// This node belongs to a cluster. Whoever waited for that has heard signals since.
+    /// This node belongs to a cluster. Includes the signal handlers if it had to wait.
     Member(Peers, Option<Signals>),
-    /// A signal of this name came first.
+    /// The named signal arrived first.
     Stopped(&'static str),
 }
 
-/// This node's part in its cluster.
+/// This node's cluster membership and peer transport.
 pub struct Peers {
     transport: SharedTransport,
     service: Arc<Service>,
     birth: Arc<Birth>,
-    /// None where a secret stands in their place.
+    /// `None` if the cluster uses a shared secret.
     certificates: Option<Certificates>,
     keep_bytes: u64,
     reads: Reads,
@@ -68,11 +67,11 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Listens for peers and waits until this node belongs to a cluster. `stats` are of the
+    /// Listens for peers and waits until this node belongs to a cluster. `stats` is for the
     /// transport's threads.
     ///
     /// # Errors
-    /// A text that says what is wrong and what to do.
+    /// A message with the problem and its remedy.
     pub fn meet(
         settings: &Settings,
         capacity_bytes: u64,
@@ -83,9 +82,10 @@ impl Peers {
         if settings.join.is_empty() && !pool_path(dir, ShardId::FIRST).exists() {
             found = found.map_or(Ok(None), IdentityFile::drop_unless_member)?;
         }
-        // With what a lone node has, once it is known that others can reach it.
+        // A new cluster may start from a standalone node's data, once the node is known to be
+        // reachable.
         let begins = found.is_none() && settings.join.is_empty();
-        // A device has its place in --dir before it holds a pool.
+        // A device is linked in --dir before it holds a pool.
         let holds_data = pool_path(dir, ShardId::FIRST).exists() && dir.join(LOG_DIR).exists();
         if begins && !(settings.expect == 1 && holds_data) {
             return alone(settings).map(|()| Met::Alone);
@@ -110,7 +110,7 @@ impl Peers {
         let options = Options {
             identity: own,
             listen,
-            // Not before it is known that nobody else is this node.
+            // Set only after checking that no other process has this node's identity.
             advertise: String::new(),
             client_advertise,
             cluster: identity.cluster,
@@ -161,7 +161,7 @@ impl Peers {
         Ok(Met::Member(self, Some(signals)))
     }
 
-    /// With whom its replica agrees.
+    /// Returns the configuration of the first shard's replica.
     pub fn replica_config(&self) -> ReplicaConfig {
         let identity = self.birth.identity();
         let first = identity.first.into_iter().map(|member| (member.node, member.address));
@@ -176,12 +176,12 @@ impl Peers {
         }
     }
 
-    /// Whether the cluster was born with this node.
+    /// Whether this node is a founding member of the cluster.
     pub fn is_founder(&self) -> bool {
         !self.birth.identity().first.is_empty()
     }
 
-    /// With whom its replicas of other shards agree.
+    /// Returns a factory for the configuration of other shards' replicas.
     pub fn configure(&self) -> Configure {
         let (birth, transport) = (Arc::clone(&self.birth), Arc::clone(&self.transport));
         let (keep_bytes, reads, timeouts) = (self.keep_bytes, self.reads, self.timeouts);
@@ -198,66 +198,67 @@ impl Peers {
         })
     }
 
-    /// Has others hear how this node stands, and take orders from an operator of theirs, from now on.
+    /// Starts serving peers' status requests and forwarded admin commands.
     pub fn serve_keeper(&self, keeper: &Arc<Keeper>) {
         self.service.set_keeper(Arc::clone(keeper));
     }
 
-    /// Answers the others' questions about artifacts from now on.
+    /// Starts serving peers' artifact requests.
     pub fn serve_artifacts(&self, artifacts: &Arc<crate::artifacts::Artifacts>) {
         self.service.set_artifacts(Arc::clone(artifacts));
     }
 
-    /// Answers for these shards from now on.
+    /// Starts serving peers' requests for these shards.
     pub fn serve(&self, shards: &Shards) {
         self.service.set_shards(shards.clone());
     }
 
-    /// Has the other nodes told how this one is, from now on.
+    /// Sets the source of the status reports sent to peers.
     pub fn report_by(&self, reporter: Reporter) {
         self.service.set_reporter(reporter);
     }
 
-    /// Has what clients of other nodes publish taken, from now on.
+    /// Sets the handler for pub/sub messages from other nodes.
     pub fn take_messages_by(&self, taker: MessageTaker) {
         self.service.set_message_taker(taker);
     }
 
-    /// Has this node look at the users when another has changed them, from now on.
+    /// Sets the callback that reloads users after another node changes them.
     pub fn follow_users_by(&self, follower: users::UserFollower) {
         self.service.set_user_follower(follower);
     }
 
-    /// The cluster.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
         self.birth.identity().cluster
     }
 
-    /// What INFO calls `master_replid`: forty hexadecimal digits that all nodes of the cluster share.
+    /// Returns INFO's `master_replid`: 40 hex digits shared by all nodes of the cluster.
     pub fn replication_id(&self) -> String {
         format!("{:0<40}", self.cluster().to_string())
     }
 
-    /// Who this node is to its group. First members hash keys with what the cluster's id says, the same
-    /// on all of them and in no other cluster; who joins later gets a pool that has its key.
+    /// Returns this node's id and hash key. Founding members derive the key from the cluster id, so
+    /// it is unique to the cluster. Later members receive it with a pool.
     pub fn own(&self) -> Member {
         let id = u128::from_le_bytes(self.cluster().0);
         Member { node: self.transport.node(), hash_key: [id as u64, (id >> 64) as u64] }
     }
 
-    /// The way to the others.
+    /// Returns the peer transport.
     pub fn transport(&self) -> &SharedTransport {
         &self.transport
     }
 
-    /// What is to be done for as long as the node runs: that it is a member of `replica`'s group,
-    /// that the members are known where they are, and that others believe it.
+    /// Returns the lifelong membership task: joins `replica`'s group, keeps member addresses
+    /// current, warns about absent voters and reloads certificates.
     pub fn attend(&self, replica: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
         let (node, birth) = (self.birth.identity().node, Arc::clone(&self.birth));
         let (transport, replica) = (Arc::clone(&self.transport), Arc::clone(replica));
         let certificates = self.certificates.clone();
         async move {
-            // A node that joins asks until its vote is agreed on: its leader may die before.
+            // A joining node keeps asking until its promotion is committed, since the leader may
+            // fail first.
             let is_founder = !birth.identity().first.is_empty();
             let is_named = || replica.members().iter().any(|m| m.node == node && m.is_voter);
             let is_member = || is_named() && (is_founder || replica.is_voter());
@@ -275,7 +276,7 @@ impl Peers {
     }
 }
 
-/// Whether options that speak of others can be meant for a node that has none.
+/// Validates the cluster options of a standalone node.
 fn alone(settings: &Settings) -> Result<(), String> {
     let Settings { dir, expect, cluster_secret, peer_cert, .. } = settings;
     if *expect == 1 {
@@ -299,7 +300,7 @@ fn alone(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// What a node proves itself with to its peers, as the options say it.
+/// The configured credentials for peer authentication.
 enum Proof<'a> {
     Secret(&'a str),
     Files { ca: &'a Path, certificate: &'a Path, key: &'a Path },
@@ -324,7 +325,7 @@ impl<'a> Proof<'a> {
         }
     }
 
-    /// Whom a certificate names; None where the id is to be drawn.
+    /// Returns the node id in the certificate, or `None` if the id is to be generated.
     fn node(&self) -> Result<Option<NodeId>, String> {
         match self {
             Proof::Secret(_) => Ok(None),
@@ -351,7 +352,7 @@ impl<'a> Proof<'a> {
     }
 }
 
-/// A new identity, unless a lone node's data lies there.
+/// Creates a new identity. Fails if `dir` holds a standalone node's data.
 fn draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     let pool = pool_path(dir, ShardId::FIRST);
     if pool.exists() {
@@ -364,7 +365,7 @@ fn draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     IdentityFile::find_or_draw(dir, given)
 }
 
-/// The identity of a lone node with which a cluster begins.
+/// Returns the identity of a standalone node that starts a cluster.
 fn first(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     match given.filter(|given| *given != LONE_NODE) {
         None => Ok(IdentityFile::of_first(dir, LONE_NODE)),
@@ -375,7 +376,7 @@ fn first(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     }
 }
 
-/// Where to listen, and what to tell the peers.
+/// Returns the listen address and the advertised address for peers.
 fn addresses(settings: &Settings) -> Result<(SocketAddr, String), String> {
     let clients = settings.client_port();
     let port = match settings.peer_port {
@@ -406,8 +407,8 @@ pub fn client_advertise(settings: &Settings) -> String {
     }
 }
 
-/// HOST:PORT at which clients of Redis Cluster reach this node, whose direct port that is: without a host it is
-/// that of its other clients, and empty if it has no such port.
+/// Returns the HOST:PORT advertised to Redis Cluster clients, or an empty string without a direct
+/// `port`. An empty host means the host that other clients use.
 pub fn direct_advertise(settings: &Settings, port: Option<u16>) -> String {
     let Some(port) = port else { return String::new() };
     match (settings.direct_advertise.as_str(), client_advertise(settings)) {
@@ -423,13 +424,13 @@ pub fn direct_advertise(settings: &Settings, port: Option<u16>) -> String {
     }
 }
 
-/// The same for its Sentinel port.
+/// Returns the advertised Sentinel address, or an empty string without a `port`.
 pub fn sentinel_advertise(settings: &Settings, port: Option<u16>) -> String {
     port.map_or_else(String::new, |port| host_and_port(&settings.sentinel.advertise, port))
 }
 
-/// The address of `--bind` at which peers are heard: the first one, or, where others are on other
-/// machines, the first one that these reach.
+/// Returns the `--bind` address for peers: the first, or the first non-loopback one if peers are
+/// remote.
 fn listening_ip(settings: &Settings) -> Result<IpAddr, String> {
     let first = settings.bind.first().copied().unwrap_or(IpAddr::from([127, 0, 0, 1]));
     let is_near = |ip: &IpAddr| ip.to_canonical().is_loopback();
@@ -450,13 +451,13 @@ fn listening_ip(settings: &Settings) -> Result<IpAddr, String> {
     })
 }
 
-/// Whether HOST or HOST:PORT leads to this machine's own nodes alone, or nowhere as far as is known.
+/// Whether HOST or HOST:PORT resolves only to loopback addresses.
 fn is_on_loopback(address: &str) -> bool {
     let found = host_and_port(address, PEER_PORT_OFFSET).to_socket_addrs();
     found.is_ok_and(|mut found| found.all(|at| at.ip().to_canonical().is_loopback()))
 }
 
-/// HOST:PORT of what may lack its port.
+/// Appends `port` unless `given` has a port.
 fn host_and_port(given: &str, port: u16) -> String {
     // An IPv6 address has colons of its own.
     if let Ok(ip) = given.parse::<IpAddr>() {

@@ -1,7 +1,7 @@
-//! How a node is, told to the other nodes: so that the console of any of them shows the whole cluster.
+//! Status reports between nodes, so that any node's console can show the whole cluster.
 //!
-//! The question travels as a forwarded batch without commands, with a flag of its own: a build that does
-//! not know it answers that there is nothing to do, or who leads, and has done nothing.
+//! The request is an empty forwarded batch with its own flag. A build that does not know the flag
+//! treats it as a no-op or redirects to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 use crate::transport::{Call, CallError, Class, SharedTransport};
 
-/// Says how this node is, in JSON; None while it stops.
+/// Returns this node's status as JSON, or `None` during shutdown.
 pub type Reporter = Arc<dyn Fn() -> Option<Bytes> + Send + Sync>;
 
-/// Why a node has not told how it is.
+/// Why a node gave no status report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoReport {
-    /// It is there, and of a build that does not know the question.
+    /// The node is up, but its build does not support the request.
     OtherBuild,
-    /// It does not answer, and why.
+    /// The call failed, for this reason.
     Silent(String),
 }
 
-/// Asks a node how it is.
+/// Requests a node's status report.
 ///
 /// # Errors
 /// [`NoReport`].
@@ -47,7 +47,7 @@ pub async fn ask(
     }
 }
 
-/// The answer.
+/// Wraps a report in a reply.
 pub fn answer(report: Bytes) -> Reply {
     Reply::Forward(Forwarded::Done { count: 0, flags: REPORT, payload: report })
 }

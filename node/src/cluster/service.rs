@@ -1,4 +1,5 @@
-//! What answers the peers: introductions and joins here, everything about a shard in its replica.
+//! The peer RPC service. Handles introductions and joins, and dispatches shard requests to their
+//! replicas.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,11 +23,11 @@ use crate::routing::router::{Router, TAKEN_OUT};
 use crate::shard::replica::{GroupMember, Replica, Role};
 use crate::transport::{BoxFuture, Handler, Incoming, SharedTransport, refused};
 
-/// Takes what a node says of what its clients publish; None while this one stops.
+/// Handles pub/sub messages from another node. Yields `None` during shutdown.
 pub type MessageTaker =
     Arc<dyn Fn(NodeId, Messages) -> BoxFuture<Option<MessagesTaken>> + Send + Sync>;
 
-/// A node's answers to its peers.
+/// The handler of all peer requests.
 pub struct Service {
     birth: Arc<Birth>,
     transport: SharedTransport,
@@ -36,12 +37,12 @@ pub struct Service {
     user_follower: OnceLock<UserFollower>,
     keeper: OnceLock<Arc<Keeper>>,
     artifacts: OnceLock<Arc<Artifacts>>,
-    /// Of the transport's threads.
+    /// Counters of the transport's threads.
     stats: Arc<Stats>,
 }
 
 impl Service {
-    /// Answers what can be answered before there is a group.
+    /// Creates a service that initially handles only bootstrap requests.
     pub fn new(birth: Arc<Birth>, transport: SharedTransport, stats: Arc<Stats>) -> Arc<Service> {
         let (shards, reporter, message_taker, keeper, artifacts) = Default::default();
         Arc::new(Service {
@@ -57,48 +58,48 @@ impl Service {
         })
     }
 
-    /// Answers for these shards too, from now on.
+    /// Starts serving requests for these shards.
     pub fn set_shards(&self, shards: Shards) {
-        // A second call would be a mistake of the composition; what the first one set stays.
+        // A second call would be a wiring bug; the first value stays.
         let _ = self.shards.set(shards);
     }
 
-    /// This node's replica of the shard by which it knows who is in the cluster.
+    /// Returns the first shard's replica, whose membership is the cluster's.
     fn first_replica(&self) -> Option<&Arc<Replica>> {
         self.shards.get().map(|shards| shards.first().replica())
     }
 
-    /// Tells members how this node is, from now on.
+    /// Sets the source of status reports.
     pub fn set_reporter(&self, reporter: Reporter) {
-        // As with the group.
+        // As in `set_shards`.
         let _ = self.reporter.set(reporter);
     }
 
-    /// Hands on what clients of other nodes publish, from now on.
+    /// Sets the handler for pub/sub messages from other nodes.
     pub fn set_message_taker(&self, taker: MessageTaker) {
-        // As with the group.
+        // As in `set_shards`.
         let _ = self.message_taker.set(taker);
     }
 
-    /// Looks at the users when a member asks for that, from now on.
+    /// Sets the callback that reloads users at a member's request.
     pub fn set_user_follower(&self, follower: UserFollower) {
-        // As with the group.
+        // As in `set_shards`.
         let _ = self.user_follower.set(follower);
     }
 
-    /// Says how this node stands, and takes orders where it steers, from now on.
+    /// Starts serving status requests and, on the coordinator, admin commands.
     pub fn set_keeper(&self, keeper: Arc<Keeper>) {
-        // As with the group.
+        // As in `set_shards`.
         let _ = self.keeper.set(keeper);
     }
 
-    /// Answers members' questions about artifacts, from now on.
+    /// Starts serving artifact requests.
     pub fn set_artifacts(&self, artifacts: Arc<Artifacts>) {
-        // As with the group.
+        // As in `set_shards`.
         let _ = self.artifacts.set(artifacts);
     }
 
-    /// What a member asks of this node as one of those that the data lie on.
+    /// Passes a status request or admin command to the shard manager.
     async fn ask_keeper(keeper: Option<Arc<Keeper>>, ask: Ask) -> Result<Reply, Refused> {
         let answer = match (keeper, ask) {
             (Some(keeper), Ask::Order(order)) => keeper.obey_text(&order).await,
@@ -108,7 +109,7 @@ impl Service {
         answer.ok_or_else(|| refused(RefusedCode::Unavailable, "not here, or not yet"))
     }
 
-    /// How this node is, for a member that asks.
+    /// Returns this node's status report, to members only.
     fn report(&self, from: NodeId) -> Result<Reply, Refused> {
         let replica = self.first_replica();
         let is_member =
@@ -126,8 +127,8 @@ impl Service {
         })
     }
 
-    /// Answers who asks to join: a member of the group only after it has answered where it says that
-    /// it is reached, for the others will look for it there.
+    /// Handles a join request. The node is admitted only after it answers at its advertised
+    /// address, where the other members will dial it.
     async fn join(
         replica: Option<Arc<Replica>>,
         birth: Arc<Birth>,
@@ -184,7 +185,7 @@ async fn is_older(
     engine_version: u16,
 ) -> Result<bool, Refused> {
     let feature = if engine_version >= FIFTH_ENGINE { ENGINE_5 } else { ENGINE_4 };
-    // The transport keeps the Hello only of a node that it was told of.
+    // The transport stores the Hello only of registered peers.
     transport.set_peer(*node, address);
     let found = birth.find(transport, *node, address).await;
     found.map_err(|why| refused(RefusedCode::Unavailable, why))?;
@@ -192,7 +193,7 @@ async fn is_older(
     Ok(hello.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature == 0))
 }
 
-/// Who is in a group, and where.
+/// Returns the ids and addresses of a group's members.
 pub(super) fn members_of(replica: &Replica) -> Vec<Member> {
     let member = |member: GroupMember| Member { node: member.node, address: member.address };
     replica.members().into_iter().map(member).collect()
@@ -208,7 +209,7 @@ impl Handler for Service {
             Request::Introduce(other) => {
                 let mut own = self.birth.introduce(from, &other);
                 if let Some(replica) = self.first_replica() {
-                    // Who comes back may have been elsewhere since it last knew.
+                    // A restarted node's stored addresses may be out of date.
                     own.met = members_of(replica);
                 }
                 ready(Ok(Reply::Introduce(own)))
@@ -257,7 +258,8 @@ impl Handler for Service {
                     });
                 }
                 match self.shard(shard) {
-                    // The first shard's replica tells who was taken out, and of what it waits for.
+                    // The first shard's replica answers removed nodes itself, including about their
+                    // pending requests.
                     Ok(_) if shard != ShardId::FIRST && !is_member() => {
                         ready(Err(refused(RefusedCode::Malformed, TAKEN_OUT)))
                     }

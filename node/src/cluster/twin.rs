@@ -1,10 +1,9 @@
-//! One identity, one process. A copy of a member's `--dir` has that member's identity, and would take
-//! its place among the others, or both would vote with one voice. What it cannot have is the original's
-//! silence: so whoever starts as a member first asks, at every address where it may be known, whether
-//! somebody answers there with its own certificate that is not itself.
+//! Detects two processes with one identity. A copy of a member's `--dir` would displace the
+//! original, or both would vote under one id. So a starting member first probes every address at
+//! which it may be known, for another process that presents its certificate.
 //!
-//! Which of the two is to stop shows in where the others know the member to be. One that has moved finds
-//! nobody at its old address.
+//! The address that the other members have on record decides which of the two stops. A node that
+//! merely moved finds nothing at its old address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,27 +18,28 @@ use super::birth::Birth;
 use crate::ops::entropy;
 use crate::transport::SharedTransport;
 
-/// How long a start waits for answers: where the others are there it is over in some milliseconds.
+/// How long startup waits for replies. It takes milliseconds if the peers are up.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Who answers at an address.
+/// The process that answers at an address.
 pub(super) enum Heard {
     /// This process.
     Itself,
-    /// Another one with this node's identity.
+    /// Another process with this node's identity.
     Twin,
-    /// Another node, and what it says.
+    /// Another node, with its introduction.
     Other(Introduce),
 }
 
-/// Introduces this node to whoever is at `address`; None when nobody answers.
+/// Sends an introduction to `address`. Returns `None` without a reply.
 pub(super) async fn introduce(
     birth: &Birth,
     transport: &SharedTransport,
     address: &str,
     within: Duration,
 ) -> Option<Heard> {
-    // Members look at nothing else than who introduces itself, and where. This process knows it again.
+    // Members ignore `met`, so it can carry a nonce by which this process recognizes its own
+    // request.
     let mark = Member { node: NodeId(entropy::random_u64()), address: String::new() };
     let mut own = birth.introduction();
     own.met = vec![mark.clone()];
@@ -53,11 +53,10 @@ pub(super) async fn introduce(
     }
 }
 
-/// Whether this process may be the node that `birth` says, which is known to be a member with
-/// `members`.
+/// Checks that no other process runs as this node. `members` is the stored membership.
 ///
 /// # Errors
-/// Another one is it, and what to do.
+/// A duplicate is running. The message includes the remedy.
 pub(super) async fn check(
     birth: &Birth,
     transport: &SharedTransport,
@@ -80,7 +79,7 @@ pub(super) async fn check(
         match heard {
             Some(Heard::Twin) => drop(twins.insert(address)),
             Some(Heard::Other(other)) if other.cluster == birth.identity().cluster => {
-                // Where it has been since its own pool was written.
+                // The peer's record may be newer than this node's pool.
                 known_at = place_of(me.node, &other.met).or(known_at);
                 is_known_to_others = true;
                 if let Some(place) = known_at.clone().filter(|place| asked.insert(place.clone())) {
@@ -90,7 +89,7 @@ pub(super) async fn check(
             }
             _ => {}
         }
-        // The rest is not waited for: who is down takes its time not to answer.
+        // Skip the remaining replies: nodes that are down would take the full timeout.
         let has_place = |place: &String| waiting.contains(place);
         if is_known_to_others
             && !has_place(&me.address)
@@ -117,7 +116,7 @@ fn is_there_twice(me: &Member, at: &str) -> String {
     format!("another process runs as node {} of this cluster, at {at}", me.node)
 }
 
-/// Why a process does not go on that is not the member it takes itself for.
+/// Returns the error with which a duplicate process stops.
 pub(super) fn refusal(me: &Member, at: &str) -> String {
     format!(
         "{}: this --dir is a copy of its. Start this one with an empty --dir, and it joins as a new \

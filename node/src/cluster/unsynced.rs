@@ -1,15 +1,16 @@
-//! Whether a member has all that it acknowledged before its medium had it (`--durability everysec`).
+//! Decides whether a member still has the entries it acknowledged before syncing (`--durability
+//! everysec`).
 //!
-//! It has unless the machine went down. That cannot be told by the kernel's boot id alone: a container
-//! (LXC, systemd-nspawn) is shown another one at each of its starts. So two files say more. `stopped` is
-//! there after a stop in order, which syncs everything. `running` says when the machine was started, as
-//! the node saw it; it counts only where the kernel still holds it in memory, as it then holds what the
-//! node wrote last. After a power loss nothing does, however wrong the clocks are. In doubt the member is
-//! refused, as it is by its boot id.
+//! It does unless the machine went down. The kernel's boot id alone cannot show that, because
+//! containers (LXC, systemd-nspawn) see a new one at each start. Two marker files help. `stopped`
+//! exists after a clean shutdown, which syncs everything. `running` records the machine's boot
+//! time, and counts only while it is still in the page cache, as the node's last writes then are
+//! too. Nothing is cached after a power loss, however wrong the clocks are. In doubt the member is
+//! rejected, as it is by its boot id.
 //!
-//! What is written need not lie in the kernel's page cache: ZFS has a cache of its own, that nobody can ask. What is
-//! mapped lies there on any file system, so the node maps `running` once it is written. And some sandboxes say of
-//! every file that it lies there. So a file is asked about, too, that nobody has ever touched.
+//! Written data need not be in the page cache: ZFS has its own cache, which cannot be queried.
+//! Mapped data is there on any file system, so the node maps `running` after writing it. Some
+//! sandboxes report every file as cached, so an untouched file serves as a control.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -23,34 +24,34 @@ use cairn_store::media::{hold_in_cache, is_cached};
 
 use crate::ops::clock;
 
-/// There after a stop in order.
+/// Exists after a clean shutdown.
 const STOPPED: &str = "stopped";
-/// There since a start.
+/// Written at startup.
 const RUNNING: &str = "running";
-/// There for a moment: it holds nothing, and nobody looks into it.
+/// A temporary control file that is never read or written.
 const UNTOUCHED: &str = "untouched";
-/// By how much the moment of a boot may seem to have moved: by what clocks are set.
+/// Tolerated shift of the computed boot time, caused by clock adjustments.
 const MOVED_MS: u64 = 2000;
-/// Two boots that near each other cannot be told apart: a machine must have been up for longer.
+/// Minimum uptime: two boots closer than this cannot be distinguished.
 const UP_MS: u64 = 3 * MOVED_MS;
 
-/// The two files of a node.
+/// A node's `stopped` and `running` marker files.
 #[derive(Clone, Debug)]
 pub struct Kept {
     dir: PathBuf,
     cache: Arc<dyn PageCache>,
 }
 
-/// The kernel's memory of files: it lasts longer than a process lives, and no longer than the machine runs.
+/// The kernel's page cache, which survives a process exit but not a reboot.
 trait PageCache: Debug + Send + Sync {
-    /// Has it hold the front of the file at `path`.
+    /// Loads the start of the file into the cache.
     fn hold(&self, path: &Path) -> io::Result<()>;
 
-    /// Whether it holds that.
+    /// Whether the start of the file is cached.
     fn holds(&self, path: &Path) -> io::Result<bool>;
 }
 
-/// This machine's.
+/// The real page cache.
 #[derive(Debug)]
 struct Kernel;
 
@@ -64,12 +65,12 @@ impl PageCache for Kernel {
     }
 }
 
-/// What a machine's clocks say of its boot.
+/// The machine's boot, according to its clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Boot {
-    /// When it was, after 1970.
+    /// Boot time, as Unix time.
     at_ms: u64,
-    /// How long ago that is.
+    /// Uptime.
     up_ms: u64,
 }
 
@@ -88,7 +89,7 @@ impl Boot {
         format!("{} {}\n", self.at_ms, self.up_ms)
     }
 
-    /// Whether `later` is the same one, seen later.
+    /// Whether `later` is a later observation of the same boot.
     fn is(self, later: Boot) -> bool {
         self.at_ms.abs_diff(later.at_ms) <= MOVED_MS
             && self.up_ms >= UP_MS
@@ -96,37 +97,37 @@ impl Boot {
     }
 }
 
-/// How far a log has come: whoever has written to it since, an older build that knows nothing of these
-/// files perhaps, has changed that.
+/// Returns a fingerprint of the log's position. Any write changes it, even by an older build that
+/// ignores the marker files.
 fn state(log: &Log) -> String {
     let one = |shard| format!("{:?} {:?}\n", log.last(shard), log.vote(shard));
-    // What the first shard's line says is all that there was while it was the only one.
+    // The first shard comes first, to stay compatible with the single-shard format.
     let others = log.shards().into_iter().filter(|shard| *shard != ShardId::FIRST);
     std::iter::once(ShardId::FIRST).chain(others).map(one).collect()
 }
 
 impl Kept {
-    /// Those in `dir`.
+    /// Uses the marker files in `dir`.
     pub fn new(dir: &Path) -> Kept {
         Kept { dir: dir.to_owned(), cache: Arc::new(Kernel) }
     }
 
-    /// Whether all is here that the last run wrote, to `log` among others.
+    /// Whether all writes of the previous run survived, including those to `log`.
     pub fn has_all(&self, log: &Log) -> bool {
         let stopped = fs::read_to_string(self.dir.join(STOPPED));
         stopped.is_ok_and(|text| text == state(log)) || self.has_run_on(Boot::now())
     }
 
-    /// Whether the machine has run on since the node last did.
+    /// Whether the machine has stayed up since the previous run.
     fn has_run_on(&self, now: Boot) -> bool {
         let path = self.dir.join(RUNNING);
         let is_here = self.cache.holds(&path).unwrap_or(false) && self.is_cache_honest();
-        // Not before: whoever reads it has the kernel hold it.
+        // Read only after the check, because reading caches the file.
         let then = || Boot::parse(&fs::read_to_string(&path).ok()?);
         is_here && then().is_some_and(|then| then.is(now))
     }
 
-    /// Whether it can be told here what the kernel does not hold.
+    /// Whether the kernel reports an uncached file as uncached.
     fn is_cache_honest(&self) -> bool {
         let path = self.dir.join(UNTOUCHED);
         let asked = File::create(&path).and_then(|file| file.set_len(1));
@@ -135,17 +136,17 @@ impl Kept {
         matches!(is_held, Ok(false))
     }
 
-    /// Writes down when the machine was started.
+    /// Records the boot time.
     fn note(&self, now: Boot) -> io::Result<()> {
         let path = self.dir.join(RUNNING);
         fs::write(&path, now.show())?;
-        // Should the kernel not hold it, the node is refused after a kill under another boot id, which says what to
-        // do.
+        // If this fails, a restart after a kill under another boot id is rejected with
+        // instructions.
         let _ = self.cache.hold(&path);
         Ok(())
     }
 
-    /// Takes note that the node runs, before anybody counts on it.
+    /// Marks the node as running. Call before it acknowledges anything.
     ///
     /// # Errors
     /// The files cannot be changed.
@@ -159,18 +160,18 @@ impl Kept {
         self.note(Boot::now()).map_err(failed)
     }
 
-    /// Has the kernel go on holding what `begin` wrote, and puts it right when the clock was set.
+    /// Keeps `running` cached, and rewrites it after a clock adjustment.
     pub fn keep_up(&self) {
         let (path, now) = (self.dir.join(RUNNING), Boot::now());
         let then = fs::read_to_string(&path).ok().and_then(|text| Boot::parse(&text));
-        // Without it the same holds.
+        // A failure can only cause a later restart to be rejected.
         let _ = match then.is_some_and(|then| then.is(now)) {
             true => self.cache.hold(&path),
             false => self.note(now),
         };
     }
 
-    /// Takes note that the node has stopped in order, and `log` is synced.
+    /// Records a clean shutdown. `log` must be synced.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -201,9 +202,9 @@ mod tests {
     fn a_boot_is_known_by_its_moment_and_not_taken_for_a_later_one() {
         let later = |moved_ms, up_ms| Boot { at_ms: BOOT.at_ms + moved_ms, up_ms };
         assert!(BOOT.is(later(0, 50_000)) && BOOT.is(later(1500, 900_000)));
-        // Another boot, by a right clock.
+        // Another boot, with a correct clock.
         assert!(!BOOT.is(later(60_000, 10_000)) && !BOOT.is(later(60_000, 90_000)));
-        // By a clock that begins at the same moment each time.
+        // Another boot, with a clock that always starts at the same time.
         assert!(!BOOT.is(later(0, 10_000)));
         // Too soon to tell.
         let young = Boot { up_ms: 1_000, ..BOOT };
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(Boot::parse("half writ"), None);
     }
 
-    /// The page cache beside a file system that has its own: what was written is not in there.
+    /// A page cache that writes bypass, as on a file system with its own cache.
     #[derive(Debug, Default)]
     struct Beside(Mutex<BTreeSet<PathBuf>>);
 
@@ -227,7 +228,7 @@ mod tests {
         }
     }
 
-    /// One that is said to hold everything.
+    /// A page cache that reports every file as cached.
     #[derive(Debug)]
     struct Boastful;
 
@@ -252,7 +253,7 @@ mod tests {
         kept.begin().expect("written");
         kept.note(BOOT).expect("written");
         assert!(kept.has_run_on(later));
-        // The power is gone, and comes back to a machine whose clock says nothing of it.
+        // A power loss that the machine's clock does not reveal.
         cache.0.lock().clear();
         assert!(!kept.has_run_on(later));
         assert!(!of(Arc::new(Boastful)).has_run_on(later), "nobody can tell");

@@ -1,5 +1,6 @@
-//! Has all nodes go by a change of a tenant before its command is answered. By themselves they would look a tenth of a
-//! second later, and the leader of the tenant's shard would judge its first scripts by the old rules.
+//! Applies a tenant change on all nodes before its command is answered. Polling alone would take
+//! 100 ms, during which the leader of the tenant's shard would check its first scripts against the
+//! old rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +15,14 @@ use futures_util::future::join_all;
 use crate::shard::replica::Replica;
 use crate::transport::{BoxFuture, Call, Class, LinkState, PeerStatus, SharedTransport};
 
-/// A silent node holds up the command for so long.
+/// How long an unresponsive node can delay the command.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Ends once this node goes by so many changes of the users, or has given up.
+/// Completes once this node has applied the given number of user changes, or has given up.
 pub type UserFollower = Arc<dyn Fn(u64) -> BoxFuture<()> + Send + Sync>;
 
-/// Waits until the other members of the `first` shard go by so many changes. One that fails learns them from its log.
+/// Waits until the other members of the `first` shard have applied `changes` user changes. A node
+/// that fails learns them from its log.
 pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64) {
     let is_down = |peer: &PeerStatus| {
         let [link, ..] = &peer.links;
@@ -40,7 +42,7 @@ pub async fn announce(transport: &SharedTransport, first: &Replica, changes: u64
     join_all(calls).await;
 }
 
-/// The answer. A node without a follower lets no client in yet.
+/// Handles the request. A node without the callback is not accepting clients yet.
 pub(super) async fn answer(follower: Option<UserFollower>, changes: u64) -> Reply {
     if let Some(follow) = follower {
         follow(changes).await;

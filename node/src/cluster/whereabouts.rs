@@ -1,10 +1,8 @@
-//! Where the members are reached once they have moved: a container gets another address at each
-//! start, a machine with its next lease, and has its disk as before.
+//! Tracks address changes of members, such as after a container restart or a new DHCP lease.
 //!
-//! Who was started tells the others where it is. They know it by its certificate, whatever address it
-//! has, and look for it where it says (`transport`), so that the members find each other again even if
-//! all have moved. Once one of them leads, it has the group agree on the new addresses, each after its
-//! member has answered there.
+//! A starting node announces its address. Peers identify it by its certificate and dial the
+//! announced address (`transport`), so members reconnect even if all have moved. The leader then
+//! commits each new address, after verifying that the member answers there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,24 +17,23 @@ use super::twin::{self, Heard};
 use crate::shard::replica::{GroupMember, Replica};
 use crate::transport::{PeerStatus, SharedTransport};
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_secs(1);
-/// Who is not known where it is says so at first after each doubling of the time, and in the end after
-/// so many looks.
+/// Cap, in polls, of the exponential backoff between announcements of an unrecorded address.
 const LOOKS_MAX: u64 = 64;
 
-/// Tells the members of `replica`'s group where this node is, and has them agree on where each of them
-/// is when this one leads. Ends with the node.
+/// Announces this node's address to `replica`'s group and, as leader, commits address changes. Runs
+/// forever.
 pub async fn keep(birth: &Birth, transport: &SharedTransport, replica: &Arc<Replica>) {
     let mut doubted = BTreeSet::new();
     for look in 1u64.. {
         let (own, members) = (birth.me(), replica.members());
         let is_known = members.iter().any(|m| m.node == own.node && m.address == own.address);
-        // The first time in any case: the name may be the same, and lead to another address now.
+        // Always announce once: an unchanged host name may resolve to a new address.
         if look == 1 || !is_known && (look.is_power_of_two() || look % LOOKS_MAX == 0) {
             let twin = introduce(birth, transport, &members).await;
             if let Some(at) = twin.filter(|_| !is_known) {
-                // Both were started at one time, or the other was away for a moment.
+                // Startup missed the duplicate: both started together, or the other was briefly
+                // unreachable.
                 return replica.stop(twin::refusal(&own, &at));
             }
         }
@@ -49,14 +46,14 @@ pub async fn keep(birth: &Birth, transport: &SharedTransport, replica: &Arc<Repl
     }
 }
 
-/// Where a peer says that it is reached.
+/// Returns a peer's advertised address.
 fn says(peer: &PeerStatus) -> Option<(NodeId, String)> {
-    // Behind a space it may say where clients reach it.
+    // The client address may follow after a space.
     let address = peer.hello.as_ref()?.address.split(' ').next()?;
     Some((peer.node, address.to_owned())).filter(|_| !address.is_empty())
 }
 
-/// Of those who say where they are, the members that are known to be elsewhere.
+/// Returns the members whose advertised address differs from the recorded one.
 fn moved(members: &[GroupMember], said: Vec<(NodeId, String)>) -> Vec<(NodeId, String)> {
     let is_elsewhere = |(node, address): &(NodeId, String)| {
         members.iter().any(|member| member.node == *node && member.address != *address)
@@ -64,8 +61,8 @@ fn moved(members: &[GroupMember], said: Vec<(NodeId, String)>) -> Vec<(NodeId, S
     said.into_iter().filter(is_elsewhere).collect()
 }
 
-/// Tells all that may be members where this node is, and hears where they are. Returns where another
-/// process answers that has this node's identity.
+/// Exchanges addresses with all possible members. Returns the address of another process with this
+/// node's identity, if any.
 async fn introduce(
     birth: &Birth,
     transport: &SharedTransport,
@@ -77,12 +74,12 @@ async fn introduce(
     let asked = addresses.into_iter().filter(|address| *address != own).map(|address| async move {
         (address, twin::introduce(birth, transport, address, birth.patience()).await)
     });
-    // Who is not there introduces itself when it comes.
+    // A node that is down introduces itself when it starts.
     let mut heard = join_all(asked).await.into_iter();
     heard.find(|(_, heard)| matches!(heard, Some(Heard::Twin))).map(|(at, _)| at.to_owned())
 }
 
-/// Has the group agree on where members are that have moved, if they answer there.
+/// Commits the new addresses of moved members that answer there.
 async fn agree(
     birth: &Birth,
     transport: &SharedTransport,
@@ -123,8 +120,8 @@ async fn agree(
     }
 }
 
-/// Whether `node` answers at an address, and says that this is where it is. (One that goes by another
-/// name since answers at the old one too.)
+/// Whether `node` answers at `address` and still advertises it. (A node with a new host name also
+/// answers at the old one.)
 async fn is_still_at(
     birth: &Birth,
     transport: &SharedTransport,

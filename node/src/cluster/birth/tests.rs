@@ -1,5 +1,5 @@
-//! Births over a network in one process, whose time passes by itself: whole nights of bad luck take
-//! a moment. `CAIRN_SEED=n` repeats one, `CAIRN_SEEDS=n` has more of them.
+//! Bootstrap tests on an in-process network with virtual time and injected faults. `CAIRN_SEED=n`
+//! repeats one run; `CAIRN_SEEDS=n` sets the number of runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::ops::metrics::Metrics;
 use crate::transport::BoxFuture;
 use crate::transport::mem::{Fate, Flight, MemNetwork, Scheduler};
 
-/// How often chance is tried unless told otherwise, and how long it has.
+/// Default number of seeds, and the duration of each fault phase.
 const NIGHTS: u64 = 60;
 const NIGHT: Duration = Duration::from_secs(20);
-/// Enough for whoever waits for the others to find them.
+/// Long enough for discovery to finish without faults.
 const DAY: Duration = Duration::from_secs(60);
 
-/// Chance from a seed (splitmix64).
+/// A seeded random generator (splitmix64).
 struct Chance(Mutex<Rng>);
 
 impl Chance {
@@ -32,7 +32,7 @@ impl Chance {
     }
 }
 
-/// The network: what founders ask may be kept from arriving, and what anybody says while it is night.
+/// Network faults: can drop all founding requests, and drops random messages in the fault phase.
 struct Weather {
     chance: Chance,
     is_night: AtomicBool,
@@ -83,7 +83,7 @@ struct Seeker {
 }
 
 impl Seeker {
-    /// Of `count` equal command lines the one of node `at`, with `id` if it has none yet.
+    /// Starts node `at` of `count` with identical options, using `id` if it has none yet.
     fn start(
         network: &MemNetwork,
         dir: &Path,
@@ -118,7 +118,7 @@ impl Seeker {
         Seeker { id: id.0, dir, birth, network: network.clone(), seeking }
     }
 
-    /// As a crash does it.
+    /// Simulates a crash.
     fn end(&self) {
         self.seeking.abort();
         self.network.leave(NodeId(self.id));
@@ -129,19 +129,19 @@ impl Seeker {
     }
 }
 
-/// Runs a test's time, which passes at once when nobody has anything to do.
+/// Runs a test with virtual time, which advances whenever all tasks are idle.
 fn pass<F: Future>(test: F) -> F::Output {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().start_paused(true).build().expect("a runtime").block_on(test)
 }
 
-/// The clusters that were born.
+/// Returns the ids of the clusters that formed.
 fn clusters(nodes: &[Seeker]) -> BTreeSet<[u8; 16]> {
     nodes.iter().map(Seeker::cluster).filter(|id| !id.is_none()).map(|id| id.0).collect()
 }
 
-/// The least of four founds with two others and dies before they hear of it; the other three become a
-/// cluster without it. When it comes back there must not be a second one.
+/// The lowest of four nodes proposes a cluster to two others and crashes before they receive it.
+/// The other three form a cluster. Its restart must not create a second one.
 #[test]
 fn a_founder_that_died_before_it_told_anybody_has_founded_nothing() {
     pass(async {
@@ -165,7 +165,7 @@ fn a_founder_that_died_before_it_told_anybody_has_founded_nothing() {
     });
 }
 
-/// Messages are lost, nodes die and come back at any moment, one may lose its disk.
+/// Runs a bootstrap with message loss, random crashes and restarts, and optionally one lost disk.
 fn night(seed: u64, count: u64, may_wipe: bool) -> (Vec<Seeker>, tempfile::TempDir, bool) {
     pass(async {
         let scratch = tempfile::tempdir().expect("a directory");
@@ -197,7 +197,7 @@ fn night(seed: u64, count: u64, may_wipe: bool) -> (Vec<Seeker>, tempfile::TempD
     })
 }
 
-/// Births in one process, from seeds, with messages, nodes and a disk lost.
+/// Seeded bootstraps with lost messages and crashing nodes.
 // Promise: failures.md#births-and-addresses
 #[test]
 fn three_equal_command_lines_make_one_cluster_whatever_becomes_of_them() {
@@ -208,7 +208,7 @@ fn three_equal_command_lines_make_one_cluster_whatever_becomes_of_them() {
     }
 }
 
-/// Whoever it has agreed with may have begun.
+/// The promised cluster may already exist.
 #[test]
 fn who_has_agreed_to_one_cluster_agrees_to_no_other() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -245,7 +245,8 @@ fn who_has_agreed_to_one_cluster_agrees_to_no_other() {
     assert!(birth.identity().cluster.is_none(), "nothing is born yet");
 }
 
-/// The new disk may come before or after the birth: then its node is to join, which takes a group.
+/// If the disk is replaced after the cluster formed, that node must join, which needs a Raft group
+/// that this test lacks.
 #[test]
 fn a_disk_that_is_lost_meanwhile_keeps_the_others_from_nothing() {
     for seed in seeds(NIGHTS) {
@@ -281,7 +282,7 @@ fn who_waits_says_for_whom_and_what_is_in_the_way() {
             file,
         )
     };
-    // A node that is found at one address and says another.
+    // A node that answers at one address and advertises another.
     let hear = |birth: &Birth, node, at: &str, says: &str, expect| {
         let member = Member { node: NodeId(node), address: says.into() };
         let cluster = ClusterId::NONE;

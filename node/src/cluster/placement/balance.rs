@@ -1,9 +1,10 @@
-//! Even shares of memory.
+//! Balances memory use across nodes.
 //!
-//! A replica goes from a fuller node to an emptier one, where full means: as a part of its fair share. Two
-//! thresholds keep it from going for nothing. One of the two nodes is far from its share, and the taker
-//! stays well below what the giver had. So shards that grow a little do not send a replica back, and each
-//! plan has an end: the list of all fills, the highest first, gets smaller with each move.
+//! Replicas move from fuller to emptier nodes, measured relative to each node's fair share. Two
+//! thresholds give hysteresis: one of the two nodes must be far from its share, and the target must
+//! end well below the source's previous fill. So slight growth does not move a replica back.
+//! Planning terminates, because each move lexicographically decreases the fills sorted in
+//! descending order.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -11,31 +12,31 @@ use std::collections::BTreeSet;
 use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 use super::repair::is_whole;
 
-/// When a replica is moved to even shares out.
+/// Thresholds for rebalancing.
 #[derive(Clone, Copy)]
 struct Rules {
-    /// Nodes that are as near to their fair share as this are even enough.
+    /// Nodes within this fraction of their fair share count as balanced.
     even_within: f64,
-    /// By so much of its share the taker stays below what the giver had.
+    /// Minimum margin between the target's new fill and the source's old fill.
     gain: f64,
-    /// Replicas are moved that are where they are to be, not only those still on their way.
+    /// Whether existing replicas may move, as well as planned repairs.
     moves_settled: bool,
 }
 
-/// A planned repair that goes to another node instead costs nothing. One that arrives at the wrong node
-/// would have to move again.
+/// Redirecting a planned repair is free, whereas a replica on the wrong node would have to move
+/// again.
 const REPAIRS: Rules = Rules { even_within: 0.01, gain: 0.01, moves_settled: false };
 const ALL: Rules = Rules { even_within: 0.08, gain: 0.03, moves_settled: true };
 
-/// A move that leaves both nodes as near to their shares as this is as good as any.
+/// All moves that leave both nodes within this fraction of their shares rank equally.
 const GOOD_WITHIN: f64 = 0.05;
-/// Among so many givers the best replica is chosen if none is good.
+/// Source nodes examined before settling for the best imperfect candidate.
 const GIVERS_MAX: usize = 64;
-/// A node that holds more of what it can is relieved, wherever its replicas have to go.
+/// Above this fraction of its capacity, a node sheds replicas regardless of zones.
 const NEARLY_FULL: f64 = 0.95;
 
-/// Plans moves until all shares are even, or as even as the sizes of shards let them be. Then it looks after
-/// nodes that are nearly full. `repairs` are planned and not begun: their targets may change.
+/// Plans moves until the nodes are as balanced as shard sizes allow, then relieves nearly full
+/// nodes. May change the targets of `repairs`, which have not started.
 pub(super) fn plan(ledger: &mut Ledger, repairs: &mut [PlannedMove]) -> Vec<PlannedMove> {
     let mut balance = Balance::new(ledger, repairs);
     if !balance.repairs.is_empty() {
@@ -49,16 +50,16 @@ pub(super) fn plan(ledger: &mut Ledger, repairs: &mut [PlannedMove]) -> Vec<Plan
 struct Balance<'a> {
     ledger: &'a mut Ledger,
     repairs: &'a mut [PlannedMove],
-    /// By shard: nothing is wrong with it.
+    /// By shard: whether it is fully replicated and not changing.
     whole: Vec<bool>,
     /// By node: the repairs that bring it a replica.
     arrivals: Vec<Vec<usize>>,
-    /// Nodes that have nothing for a zone: all their shards have replicas there.
+    /// (node, zone) pairs with nothing to move: all the node's shards have replicas in that zone.
     closed: BTreeSet<(NodeIndex, usize)>,
     planned: Vec<PlannedMove>,
 }
 
-/// A replica that could be moved, and what speaks against it.
+/// A possible move and its costs.
 #[derive(Clone, Copy)]
 struct Candidate {
     shard: ShardIndex,
@@ -73,7 +74,7 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// What costs nothing comes first. Large ones are preferred: fewer have to be moved.
+    /// Prefers free moves, and large replicas because fewer have to move.
     fn is_better_than(&self, other: &Candidate) -> bool {
         let order = other.repair.is_some().cmp(&self.repair.is_some());
         let order =
@@ -94,7 +95,7 @@ impl<'a> Balance<'a> {
         Balance { ledger, repairs, whole, arrivals, closed: BTreeSet::new(), planned: Vec::new() }
     }
 
-    /// Gives to the emptiest node from the fullest one that has something for it, again and again.
+    /// Repeatedly moves a replica to the emptiest node from the fullest one that has a candidate.
     fn even_out(&mut self, rules: Rules) {
         self.closed.clear();
         let there = self.ledger.there.iter();
@@ -184,7 +185,7 @@ impl<'a> Balance<'a> {
         arriving.chain(settled.map(|shard| (*shard, None)))
     }
 
-    /// What a move would be like; None where it must not be or gains too little.
+    /// Evaluates a move. Returns `None` if it is not allowed or gains too little.
     fn candidate(
         &self,
         rules: Rules,
@@ -210,7 +211,7 @@ impl<'a> Balance<'a> {
         self.ledger.enter(next);
         self.whole[shard] = false;
         let Some(repair) = repair else { return self.planned.push(next) };
-        // What arrives may go on to other zones.
+        // The arriving replica may be redirected to other zones.
         for zone in 0..self.ledger.zone_count {
             self.closed.remove(&(to, zone));
         }
@@ -219,9 +220,9 @@ impl<'a> Balance<'a> {
         self.arrivals[to].push(repair);
     }
 
-    /// Takes replicas from nodes that are nearly full, even if that puts them nearer to others: a small
-    /// zone may have to hold more than it can. They come back when there is room, and no sooner, since
-    /// moves fill a node less far than this.
+    /// Moves replicas off nearly full nodes, even at the cost of zone spread: a small zone may be
+    /// unable to hold its share. They return only once there is capacity, since the fill limit for
+    /// moves is lower.
     fn relieve(&mut self) {
         for from in self.ledger.there.clone() {
             let shards = self.ledger.nodes[from].shards.iter().copied();

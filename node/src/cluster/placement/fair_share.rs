@@ -1,19 +1,19 @@
-//! What each node would hold if all shares were even.
+//! Computes each node's fair share of the data.
 //!
-//! Even means by capacity, as far as replicas of a shard have to be apart. Three replicas in three zones
-//! put a whole copy of the data into each zone, however small it is; and no node can hold more than one
-//! copy of everything. So shares are poured like water: all nodes fill to one level, but for zones and
-//! nodes that are full before, or have to take more.
+//! Shares are proportional to capacity, subject to anti-affinity: three replicas in three zones put
+//! a full copy in each zone, however small, and no node can hold more than one full copy. This is
+//! water-filling: all nodes fill to one level, except zones and nodes that reach an upper or lower
+//! bound.
 //!
-//! A node that is away has its share like the others. Nobody else's changes because of it.
+//! A temporarily unreachable node keeps its share, so the other shares do not change.
 
 use super::NodeState;
 use super::ledger::{Ledger, NodeIndex};
 
-/// Halvings that find a level. Nearly empty clusters have low ones.
+/// Bisection steps to find a level, which is tiny in a nearly empty cluster.
 const HALVINGS: usize = 48;
 
-/// A zone that holds at least so much, and at most.
+/// A zone, with lower and upper bounds on its share.
 struct Zone {
     nodes: Vec<NodeIndex>,
     least: f64,
@@ -38,7 +38,7 @@ pub(super) fn assign(ledger: &mut Ledger, new_weight: f64) {
         (zone.least, zone.most) = (zone.least.min(room), zone.most.min(room));
     }
     if zones.iter().map(|zone| zone.most).sum::<f64>() < total {
-        // Some zone is too small for its part. The others take the rest, though it is nearer together there.
+        // A zone is too small for its share. The others take the rest, at the cost of zone spread.
         zones.iter_mut().for_each(|zone| zone.most = f64::INFINITY);
     }
     let held = |zone: &Zone, level: f64| poured(zone, level).max(zone.least).min(zone.most);
@@ -53,7 +53,7 @@ pub(super) fn assign(ledger: &mut Ledger, new_weight: f64) {
     }
 }
 
-/// The zones, and what each holds when replicas are as far apart as they can be.
+/// Returns the zones, with their bounds under maximum zone spread.
 fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
     let mut zones = vec![Vec::new(); ledger.zone_count];
     for (index, node) in ledger.nodes.iter().enumerate() {
@@ -61,7 +61,7 @@ fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
             zones[node.zone].push(index);
         }
     }
-    // With at most so many replicas of a shard in a zone, all of them have a place.
+    // Whether all replicas of a shard fit with at most `most` per zone.
     let has_places = |most: &usize| {
         zones.iter().map(|nodes| nodes.len().min(*most)).sum::<usize>() >= ledger.copies
     };
@@ -70,7 +70,7 @@ fn zones(ledger: &Ledger, copy: f64) -> Vec<Zone> {
     let spare = places.saturating_sub(ledger.copies);
     let zones = zones.into_iter().map(|nodes| {
         let most_here = nodes.len().min(most);
-        // As many as there have to be if all other zones have the most.
+        // The number needed here if all other zones are at their maximum.
         let least_here = nodes.len().min(most - 1).max(most_here.saturating_sub(spare));
         Zone { nodes, least: least_here as f64 * copy, most: most_here as f64 * copy }
     });

@@ -1,14 +1,16 @@
-//! Who leads: every node as many shards as its replicas make fair, draining nodes none.
+//! Leader balancing: each node leads in proportion to its replicas, and draining nodes lead
+//! nothing.
 //!
-//! Leaders are counted, not weighed, and go by replicas: of three replicas each leads one time in three.
-//! So a large node, which has more replicas, leads more, and there is always a way to reach that.
+//! Leaders are counted, not weighted by size: with three replicas per shard, a node should lead a
+//! third of its shards. A larger node has more replicas and so leads more, and the goal is always
+//! reachable.
 
 use super::ledger::{Ledger, NodeIndex, ShardIndex};
 use super::throttle::Throttle;
 use super::{Action, NodeState};
 
-/// Leadership goes to a node that has so many fewer than its fair number, compared with who leads now. A
-/// transfer changes that by two, so it takes several moved replicas before one would go back.
+/// Minimum difference in surplus between the leader and its successor. A transfer changes the
+/// difference by two, so several replicas must move before it would be reversed.
 const GAIN: f64 = 1.5;
 
 /// How many shards each node leads beyond its fair number.
@@ -17,7 +19,7 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
-    /// As it is now.
+    /// Computes the current surpluses.
     pub fn new(ledger: &Ledger) -> Leaders {
         let mut surplus = vec![0.0; ledger.nodes.len()];
         for (index, shard) in ledger.shards.iter().enumerate() {
@@ -31,8 +33,8 @@ impl Leaders {
         Leaders { surplus }
     }
 
-    /// Has draining nodes hand over what they lead, before their replicas move. A shard that lacks
-    /// replicas gets these first.
+    /// Transfers leadership off draining nodes before their replicas move. Under-replicated shards
+    /// are repaired first.
     pub fn leave_draining_nodes(
         &mut self,
         ledger: &Ledger,
@@ -54,8 +56,8 @@ impl Leaders {
         actions
     }
 
-    /// Evens the numbers out among shards of which no other change is planned. Each node hands over one
-    /// and takes one at a time, for a shard answers nobody while it changes hands.
+    /// Balances leaders among shards with no other planned change. A node takes part in one
+    /// transfer at a time, because a shard is unavailable during it.
     pub fn balance(&mut self, ledger: &Ledger) -> Vec<Action> {
         let mut actions = Vec::new();
         let mut is_busy = vec![false; ledger.nodes.len()];
@@ -74,7 +76,7 @@ impl Leaders {
         actions
     }
 
-    /// The member that most lacks shards to lead.
+    /// Returns the member with the lowest surplus.
     fn successor(&self, ledger: &Ledger, shard: ShardIndex) -> Option<NodeIndex> {
         let there = ledger.members_in(shard, &[NodeState::There]);
         there.min_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]))

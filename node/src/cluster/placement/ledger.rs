@@ -1,4 +1,4 @@
-//! The situation in tables, into which planned moves are entered as if they were done.
+//! The cluster's state in indexed tables, to which planned moves are applied.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use cairn_protocol::ids::{NodeId, ShardId};
 
 use super::{NodeState, Situation, fair_share};
 
-/// Moves fill no node further than that: its shards grow while others are moved away.
+/// Moves fill a node to at most this fraction, leaving headroom for growth.
 const FULL: f64 = 0.9;
-/// What an empty replica counts, as a part of the room there is for each replica on average. Without it
-/// the first few keys of a new cluster would look like a great imbalance, and empty shards would gather
-/// on one node.
+/// Weight of an empty replica, as a fraction of the average capacity per replica. Without it, a new
+/// cluster's first keys would look like a large imbalance, and empty shards would gather on one
+/// node.
 const EMPTY_REPLICA: f64 = 0.001;
 
 /// A node, by its index in [`Ledger::nodes`].
@@ -18,12 +18,12 @@ pub(super) type NodeIndex = usize;
 /// A shard, by its index in [`Ledger::shards`].
 pub(super) type ShardIndex = usize;
 
-/// What is known of a node.
+/// A node's placement state.
 pub(super) struct NodeEntry {
     pub id: NodeId,
     pub state: NodeState,
     pub zone: usize,
-    /// The situation names it. It does not name those that are never to come back.
+    /// Listed in the input. Permanently removed nodes are not.
     pub is_known: bool,
     pub capacity_bytes: f64,
     /// Moves fill it no further than that.
@@ -33,22 +33,22 @@ pub(super) struct NodeEntry {
     pub weight: f64,
     /// What its weight would be if all shares were even.
     pub fair_weight: f64,
-    /// Whose replicas it had before anything was planned.
+    /// The shards that it hosted before planning.
     pub shards: Vec<ShardIndex>,
 }
 
-/// What is known of a shard.
+/// A shard's placement state.
 pub(super) struct ShardEntry {
     pub id: ShardId,
     pub members: Vec<NodeIndex>,
-    /// Who leads now, whatever is planned. While a change is under way that may be a node which leaves.
+    /// The current leader, ignoring plans. During a change it may be a departing node.
     pub leader: Option<NodeIndex>,
     pub bytes: f64,
-    /// Its bytes, and a little that even an empty replica counts.
+    /// Its size plus the weight of an empty replica.
     pub weight: f64,
     /// A change is under way or planned.
     pub is_changing: bool,
-    /// Its group can agree on nothing.
+    /// Its group cannot commit.
     pub is_down: bool,
 }
 
@@ -67,9 +67,9 @@ pub(super) struct Ledger {
     /// The nodes that may be given replicas.
     pub there: Vec<NodeIndex>,
     pub zone_count: usize,
-    /// How many replicas a shard is to have, with the nodes that there are.
+    /// The replication factor, capped by the available nodes.
     pub copies: usize,
-    /// How many it would have with nodes enough.
+    /// The configured replication factor.
     pub wanted_copies: usize,
 }
 
@@ -126,7 +126,7 @@ impl Ledger {
         }
     }
 
-    /// How a node is.
+    /// Returns a node's availability.
     pub fn state(&self, node: NodeIndex) -> NodeState {
         self.nodes[node].state
     }
@@ -146,13 +146,13 @@ impl Ledger {
         self.members_in(shard, &[NodeState::There, NodeState::Draining]).count()
     }
 
-    /// The node's weight as a part of its fair share, with `more` (or less) than it has.
+    /// Returns the node's weight plus `more`, as a fraction of its fair share.
     pub fn fill(&self, node: NodeIndex, more: f64) -> f64 {
         let node = &self.nodes[node];
         if node.fair_weight > 0.0 { (node.weight + more) / node.fair_weight } else { f64::INFINITY }
     }
 
-    /// Whether a replica of so many bytes can be moved to a node.
+    /// Whether a replica of `bytes` fits on a node.
     pub fn has_room(&self, node: NodeIndex, bytes: f64) -> bool {
         let node = &self.nodes[node];
         node.held_bytes + bytes <= node.limit_bytes
@@ -203,13 +203,13 @@ impl Ledger {
         best.map(|(.., node)| node)
     }
 
-    /// Whether the replicas of `shard` are as far apart after a move as before.
+    /// Whether a move preserves the shard's zone spread.
     pub fn keeps_apart(&self, shard: ShardIndex, from: NodeIndex, to: NodeIndex) -> bool {
         let (from, to) = (self.nodes[from].zone, self.nodes[to].zone);
         from == to || self.count_in_zone(shard, to) < self.count_in_zone(shard, from)
     }
 
-    /// Enters a move as if it were done.
+    /// Applies a planned move to the tables.
     pub fn enter(&mut self, planned: PlannedMove) {
         let shard = &mut self.shards[planned.shard];
         shard.is_changing = true;
@@ -226,7 +226,7 @@ impl Ledger {
         }
     }
 
-    /// Makes fair shares take in `count` shards that will be as large as the others are.
+    /// Recomputes fair shares to include `count` new shards of average size.
     pub fn expect_new_shards(&mut self, count: usize) {
         fair_share::assign(self, self.new_shard_weight() * count as f64);
     }

@@ -1,11 +1,11 @@
-//! Where the replicas of shards are to be.
+//! Replica placement.
 //!
-//! A pure function of the situation: [`step`] says what is to be done now, and is asked again when
-//! something has changed. It keeps nothing between two questions. So it plans everything to the end
-//! each time, and returns the part that can begin: a replica that has to wait for the node that suits
-//! it best is not sent to another one, from where it would have to move again.
+//! [`step`] is a pure, stateless function from the cluster's state to the next actions, called
+//! again after each change. It plans to completion each time and returns the part that can start
+//! now. A replica whose best target is busy therefore waits, rather than going elsewhere and moving
+//! twice.
 //!
-//! Imports nothing of the node. Knows no Raft, no clock and no network.
+//! Independent of the rest of the node: no Raft, clock or network.
 
 mod balance;
 mod fair_share;
@@ -26,12 +26,12 @@ use leaders::Leaders;
 use ledger::Ledger;
 use throttle::Throttle;
 
-/// How a node is.
+/// A node's availability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It answers, and may be given replicas.
+    /// Reachable, and eligible for replicas.
     There,
-    /// It does not answer, and may come back: nothing is given to it, nothing taken from it.
+    /// Unreachable, but may return: it neither gains nor loses replicas.
     Away,
     /// It has not answered for so long that its replicas are rebuilt elsewhere.
     Gone,
@@ -39,70 +39,70 @@ pub enum NodeState {
     Draining,
 }
 
-/// A node, as far as its place for replicas goes.
+/// The properties of a node that matter for placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// What it can hold.
+    /// Its capacity.
     pub capacity_bytes: u64,
-    /// What fails together with it: replicas of a shard are in different zones where they can be.
+    /// Its failure domain. A shard's replicas go to different zones where possible.
     pub zone: String,
-    /// How it is.
+    /// Its availability.
     pub state: NodeState,
 }
 
 /// The replicas of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicas {
-    /// Where they are, or are to be: the order means nothing.
+    /// The current or target nodes, in no particular order.
     pub nodes: Vec<NodeId>,
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// What one replica holds.
+    /// Size of one replica.
     pub bytes: u64,
-    /// A change of them is under way: no other is begun.
+    /// A membership change is in progress, so no other is started.
     pub is_changing: bool,
-    /// Nobody leads them with a majority: no change is begun, and one that is under way keeps no node busy.
+    /// No leader has a quorum. No change is started, and one in progress does not count against
+    /// throttling.
     pub is_down: bool,
 }
 
-/// All that decisions depend on. A node that shards name and `nodes` does not is gone.
+/// The input of placement. A node that hosts replicas but is not in `nodes` counts as gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Situation {
     /// The nodes of the cluster.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Its shards.
     pub shards: BTreeMap<ShardId, Replicas>,
-    /// How many replicas a shard is to have; fewer where there are fewer nodes.
+    /// The replication factor; capped by the number of nodes.
     pub replicas: usize,
 }
 
-/// Something to do.
+/// A placement action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A replica of `shard` is to be at `to` instead of at `from`; without `to` there is one less,
-    /// without `from` one more.
+    /// Moves a replica. Without `to` it removes one; without `from` it adds one.
     Move {
-        /// Whose replica it is.
+        /// The replica's shard.
         shard: ShardId,
-        /// Who has it.
+        /// The source node.
         from: Option<NodeId>,
-        /// Who gets it.
+        /// The target node.
         to: Option<NodeId>,
     },
-    /// `to`, which has a replica of it, is to lead `shard`.
+    /// Transfers leadership to another replica.
     Lead {
-        /// What it is to lead.
+        /// The shard.
         shard: ShardId,
-        /// Who is to lead.
+        /// The new leader.
         to: NodeId,
     },
 }
 
-/// What is to be done now. To be asked again when something has changed, or some was done.
+/// Returns the actions to start now. Call again after any change.
 ///
-/// What matters most comes first: shards that lack replicas, those with the fewest live ones before the
-/// others, then draining nodes and zones, then even shares. A shard that has no majority of live
-/// replicas is left alone: its group could not agree on any change.
+/// In order of priority: under-replicated shards, fewest live replicas first; draining nodes and
+/// zone spread; balance. A shard without a live majority is skipped, since it cannot commit a
+/// change.
 pub fn step(situation: &Situation) -> Vec<Action> {
     let mut ledger = Ledger::new(situation);
     let mut throttle = Throttle::new(&ledger);
@@ -121,10 +121,10 @@ pub fn step(situation: &Situation) -> Vec<Action> {
     actions
 }
 
-/// Where the replicas of `count` new, empty shards are to be, as even as can be beside what there is.
+/// Places the replicas of `count` new, empty shards as evenly as possible.
 ///
-/// New shards are expected to grow as large as the others are. Where no node has room left they are
-/// placed all the same, for they hold nothing yet. Without a node that is there they have no place.
+/// New shards are expected to grow to the average size. They are placed even if all nodes are full,
+/// since they hold nothing yet. If no node is reachable, their node lists are empty.
 pub fn place(situation: &Situation, count: usize) -> Vec<Vec<NodeId>> {
     let mut ledger = Ledger::new(situation);
     ledger.expect_new_shards(count);
@@ -135,7 +135,7 @@ pub fn place(situation: &Situation, count: usize) -> Vec<Vec<NodeId>> {
     places
 }
 
-/// The node that suits one more replica of `shard` best; None where no node has room for it.
+/// Returns the best node for another replica of `shard`, or `None` if none has capacity.
 pub fn next_place(situation: &Situation, shard: ShardId) -> Option<NodeId> {
     let ledger = Ledger::new(situation);
     let index = ledger.shards.iter().position(|entry| entry.id == shard)?;

@@ -1,5 +1,5 @@
-//! What is wrong with a shard's replicas, whatever they weigh: too few, too many, on nodes that are gone or
-//! are to be emptied, or nearer to each other than they have to be.
+//! Repairs replica sets, regardless of balance: too few or too many replicas, replicas on dead or
+//! draining nodes, and poor zone spread.
 
 use std::cmp::Reverse;
 
@@ -19,8 +19,8 @@ pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {
         for &shard in &shards {
             while let Some((from, to)) = repair(ledger, shard) {
                 let next = PlannedMove { shard, from, to };
-                // All that a shard needs is entered, so that there is room for it. Only the first change
-                // may begin: the others count on it.
+                // Apply all of the shard's changes, to reserve their capacity. Only the first may
+                // start, since the others depend on it.
                 if !ledger.shards[shard].is_changing {
                     planned.push(next);
                 }
@@ -33,8 +33,8 @@ pub(super) fn plan(ledger: &mut Ledger) -> Vec<PlannedMove> {
 
 type Change = (Option<NodeIndex>, Option<NodeIndex>);
 
-/// The next change that brings a shard nearer to having as many replicas as it is to have, on nodes that
-/// stay. Each one adds a replica that stays or drops one that does not, so there is a last one.
+/// Returns the next change towards full replication on staying nodes. Each change adds a staying
+/// replica or drops a leaving one, so the sequence ends.
 fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     let members = ledger.shards[shard].members.len();
     let count = |states: &[_]| ledger.members_in(shard, states).count();
@@ -52,8 +52,8 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
         }
     }
     if let Some(gone) = gone {
-        // Nobody can take its place. It may still come back, and is no burden unless the others need one more
-        // for a majority because of it, or one of them could not leave.
+        // No replacement is available. Keep the dead member, which may return, unless it raises the
+        // quorum size or blocks a drain.
         let is_burden = majority(members - 1) < majority(members) || draining.is_some();
         let is_surplus = staying >= ledger.copies && members > ledger.wanted_copies;
         let is_dropped = is_burden || is_surplus || !ledger.nodes[gone].is_known;
@@ -63,7 +63,7 @@ fn replace_lost(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
         Some(draining) => (there >= ledger.copies).then_some(draining),
         None => (there > ledger.copies).then(|| most_dispensable(ledger, shard)).flatten(),
     };
-    // Those that are away do not count for a majority.
+    // Unreachable members do not count towards the quorum.
     let surplus = surplus.filter(|_| is_majority(live - 1, members - 1));
     surplus.map(|node| (Some(node), None))
 }
@@ -82,8 +82,7 @@ fn move_apart(ledger: &Ledger, shard: ShardIndex) -> Option<Change> {
     (in_zone(to) + 2 <= in_zone(from)).then_some((Some(from), Some(to)))
 }
 
-/// Whether a shard has all its replicas, on nodes that are there: only then are they moved for less than
-/// to repair them.
+/// Whether a shard has all its replicas on healthy nodes. Otherwise they move only for repair.
 pub(super) fn is_whole(ledger: &Ledger, shard: ShardIndex) -> bool {
     let members = ledger.shards[shard].members.len();
     members == ledger.copies && ledger.members_in(shard, &[There]).count() == members

@@ -1,8 +1,8 @@
-//! Clusters from a seed: nodes join, die, come back and are drained while shards grow, and moves take
-//! their time and may fail. Each action is checked when it begins, the cluster when it has come to rest.
+//! Seeded placement simulation: nodes join, die, return and drain while shards grow, and moves take
+//! time and may fail. Each action is checked when it starts, and the cluster once it has converged.
 //!
-//! `CAIRN_SEED` repeats one run. `CAIRN_SEEDS` asks for so many, with clusters of up to 1,000 nodes in each
-//! tenth, and has them print what each event cost.
+//! `CAIRN_SEED` repeats one run. `CAIRN_SEEDS` sets the number of runs, adds clusters of up to
+//! 1,000 nodes to every tenth, and prints each event's cost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ use cairn_store::log::crash_disk::Rng;
 use super::{Action, Node, NodeState, Replicas, Situation, place, step};
 
 const GIB: u64 = 1 << 30;
-/// The node that receives most takes its replicas one by one. So many steps are enough for each of them,
-/// failures and changes elsewhere included.
+/// Step budget per replica of the busiest target, which receives one at a time. Allows for failures
+/// and changes elsewhere.
 const STEPS_PER_REPLICA_MAX: usize = 30;
 
 /// A change of replicas that is being carried out.
@@ -34,10 +34,10 @@ struct World {
     rng: Rng,
     now: u64,
     situation: Situation,
-    /// What shards hold on average over time; what they say differs a little each time.
+    /// Mean shard sizes. Reported sizes jitter around them.
     sizes: BTreeMap<ShardId, u64>,
     under_way: Vec<UnderWay>,
-    /// Of the actions, one in so many fails.
+    /// One in this many actions fails.
     fails_once_in: u64,
     /// Replicas that have moved since the last event.
     arrived: BTreeSet<(ShardId, NodeId)>,
@@ -126,7 +126,7 @@ impl World {
         matches!(state, Some(NodeState::There | NodeState::Draining))
     }
 
-    /// A leader that is gone is followed by another one.
+    /// Elects a new leader if the current one is gone.
     fn elect(&mut self, shard: ShardId) {
         let replicas = &self.situation.shards[&shard];
         if replicas.leader.is_some_and(|l| self.is_live(l) && replicas.nodes.contains(&l)) {
@@ -139,7 +139,7 @@ impl World {
         self.situation.shards.get_mut(&shard).expect("a shard").leader = live.get(chosen).copied();
     }
 
-    /// Sizes are never quite what they were.
+    /// Adds jitter to the reported sizes.
     fn measure(&mut self) {
         for (shard, replicas) in &mut self.situation.shards {
             let size = self.sizes[shard];
@@ -160,7 +160,7 @@ impl World {
         zones.map(|node| &node.zone).collect::<BTreeSet<_>>().len()
     }
 
-    /// Has everything done until nothing is left to do.
+    /// Runs until placement converges.
     fn settle(&mut self, what: &str) {
         (self.moves, self.leads, self.moved_twice) = (0, 0, 0);
         self.arrived.clear();
@@ -174,13 +174,13 @@ impl World {
         panic!("CAIRN_SEED={}: {what} never comes to rest", self.seed);
     }
 
-    /// One question and what comes of it; false if there is nothing left to do.
+    /// Runs one planning step. Returns false if nothing is left to do.
     fn go_on(&mut self) -> bool {
         let actions = step(&self.situation);
         let is_at_rest = actions.is_empty() && self.under_way.is_empty();
         let has_begun = !actions.is_empty();
         self.begin(actions);
-        // Who carries the actions out may ask again at once, or when one of them is done.
+        // The caller may plan again at once, or after an action completes.
         if !has_begun || self.rng.one_in(2) {
             self.finish();
         }
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// Goes on to when the next change ends.
+    /// Advances time to the end of the next change.
     fn finish(&mut self) {
         self.now =
             self.under_way.iter().map(|under_way| under_way.ends_at).min().unwrap_or(self.now);
@@ -364,8 +364,7 @@ impl World {
         None
     }
 
-    /// Checks a cluster that has come to rest, and what the way there has cost: `least` moves were needed,
-    /// if that is known.
+    /// Checks a converged cluster and the number of moves. `least` is the minimum needed, if known.
     fn check(&mut self, what: &str, least: Option<usize>) {
         let why = format!("CAIRN_SEED={} {:?} after {what}", self.seed, self.kind);
         let errors = self.errors();
@@ -398,7 +397,7 @@ impl World {
         }
     }
 
-    /// A node that is there.
+    /// Picks a random healthy node.
     fn any_node(&mut self) -> NodeId {
         let there = self.situation.nodes.iter().filter(|(_, node)| node.state == NodeState::There);
         let there: Vec<_> = there.map(|(id, _)| *id).collect();
@@ -411,7 +410,7 @@ impl World {
         }
     }
 
-    /// One event after the other, each when the cluster is at rest.
+    /// Runs events one at a time, converging after each.
     fn live(&mut self, rounds: usize) {
         self.settle("birth");
         self.check("its birth", None);
@@ -448,7 +447,7 @@ impl World {
         assert!(moves * 10 <= least * 12, "CAIRN_SEED={}: too many moves", self.seed);
     }
 
-    /// Events that do not wait for each other.
+    /// Runs overlapping events.
     fn storm(&mut self, events: usize) {
         for _ in 0..events {
             let node = self.any_node();
@@ -478,7 +477,7 @@ impl World {
                 self.go_on();
             }
         }
-        // Some shards may have lost their majority: only those who come back can help them.
+        // Shards that lost their quorum recover only if their nodes return.
         let nodes: Vec<_> = self.situation.nodes.keys().copied().collect();
         let lost: Vec<_> = nodes.into_iter().filter(|node| !self.is_live(*node)).collect();
         lost.into_iter().for_each(|node| self.set(node, NodeState::There));

@@ -162,7 +162,7 @@ fn apply(situation: &mut Situation, action: Action) {
     }
 }
 
-/// Whatever the situation says, there is an answer, and following it leads to rest.
+/// Placement converges for arbitrary input.
 #[test]
 fn no_situation_is_too_strange() {
     let mut state = 1u64;

@@ -1,22 +1,22 @@
-//! How much is done at a time: one change a shard, and a node sends one replica and receives one.
+//! Concurrency limits: one change per shard, and one outgoing and one incoming replica per node.
 //!
-//! A shard's leader sends the copy. The node that a replica leaves counts as a sender too, but only among
-//! the actions of one step: the situation does not say whom a change that is under way takes a replica from.
+//! A shard's leader sends the copy. The source node also counts as a sender, but only within one
+//! step, because the input does not give the source of a change in progress.
 
 use super::ledger::{Ledger, NodeIndex, PlannedMove, ShardIndex};
 use super::{Action, NodeState};
 
-/// Nodes and shards that have enough to do.
+/// The nodes and shards that are busy.
 pub(super) struct Throttle {
     sends: Vec<bool>,
     receives: Vec<bool>,
-    /// What nodes hold now: replicas that are planned to leave still take their room.
+    /// Current usage per node, including replicas that are planned to leave.
     held_bytes: Vec<f64>,
     has_action: Vec<bool>,
 }
 
 impl Throttle {
-    /// With the changes that are under way.
+    /// Starts from the changes in progress.
     pub fn new(ledger: &Ledger) -> Throttle {
         let node_count = ledger.nodes.len();
         let mut throttle = Throttle {
@@ -30,14 +30,14 @@ impl Throttle {
                 Some(leader) => throttle.sends[leader] = true,
                 None => shard.members.iter().for_each(|member| throttle.sends[*member] = true),
             }
-            // The situation does not say which of them is new.
+            // The input does not say which member is new.
             let others = shard.members.iter().filter(|member| shard.leader != Some(**member));
             others.for_each(|member| throttle.receives[*member] = true);
         }
         throttle
     }
 
-    /// Whether nothing is done with `shard` yet; from now on something is.
+    /// Claims `shard` for an action. Returns false if it already has one.
     pub fn take_shard(&mut self, shard: ShardIndex) -> bool {
         !std::mem::replace(&mut self.has_action[shard], true)
     }
@@ -61,8 +61,8 @@ impl Throttle {
         actions.push(Action::Move { shard: ledger.shards[planned.shard].id, from, to });
     }
 
-    /// Keeps the nodes of a planned repair free, so that moves which only even shares out do not make it
-    /// wait longer. The node that it goes to gives nothing away before: how full it will be is not sure yet.
+    /// Reserves the nodes of a planned repair, so that rebalancing does not delay it. The target
+    /// sheds nothing meanwhile, since its final fill is uncertain.
     pub fn reserve(&mut self, ledger: &Ledger, planned: PlannedMove) {
         self.occupy(ledger, planned);
         planned.to.into_iter().for_each(|node| self.sends[node] = true);
@@ -74,7 +74,7 @@ impl Throttle {
     }
 }
 
-/// Who is busy with sending; nobody where a replica is only dropped.
+/// Returns the nodes that a move occupies as senders; none if it only drops a replica.
 fn senders(ledger: &Ledger, planned: PlannedMove) -> Vec<NodeIndex> {
     let Some(to) = planned.to else { return Vec::new() };
     let shard = &ledger.shards[planned.shard];

@@ -1,10 +1,10 @@
-//! A backup of data that are spread over several shards: the pool of each, one after the other, all of one
-//! moment.
+//! Backup of sharded data: each shard's pool in turn, all from one point in time.
 //!
-//! The moment is a snapshot of all shards, which the coordinator takes as it takes those of users ([`super::operation`]).
-//! As soon as each shard has a node that holds a commit with it for the taker, the snapshot is dropped: from then on
-//! the backup keeps room on those nodes alone, and gives way to writers there. If this node dies before that, the
-//! shards drop it by themselves ([`crate::background::abandoned_moments`]).
+//! That point is a cluster-wide snapshot, which the coordinator takes like a user's
+//! ([`super::operation`]). It is dropped once some node of each shard has pinned a checkpoint that
+//! contains it. From then on the backup holds space only on those nodes, and yields to their
+//! writers. If this node crashes first, the shards drop the snapshot themselves
+//! ([`crate::background::abandoned_moments`]).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,33 +25,32 @@ use crate::shard::backup::{Backup, Holds, MOMENT_WITHIN, WRITTEN_BY};
 use crate::shard::replica::Replica;
 use crate::transport::{Call, Class, SharedTransport};
 
-/// How long a backup waits for keys that are on their way from one shard to another.
+/// How long a backup waits for a migration to finish.
 const SETTLED_WITHIN: Duration = Duration::from_secs(20);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long another node may take for one piece.
+/// Timeout for fetching one chunk from another node.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
-/// How often the nodes whose pools come later hear that they still will.
+/// Interval between keepalives to the nodes whose pools are still to be read.
 const KEEP: Duration = Duration::from_secs(10);
 
-/// A backup of all shards, as its taker gets it. What nodes hold for it is let go when this is dropped.
+/// A backup stream of all shards. Dropping it releases the nodes' pins.
 pub struct SpreadBackup {
     about: BackupAbout,
-    /// The first bytes, until they are taken.
+    /// The header, until it is taken.
     header: Option<Vec<u8>>,
     frame: Option<FrameWriter>,
-    /// The pools that have yet to be taken, the last one first.
+    /// The remaining pools, in reverse order.
     parts: Vec<Part>,
     kept: Instant,
     took: Duration,
 }
 
-/// The pool of a shard, where it is taken.
+/// One shard's pool and its source.
 struct Part {
     shard: ShardId,
     about: BackupAbout,
     place: BackupSource,
-    /// Pieces that were taken.
+    /// Chunks read so far.
     taken: u64,
 }
 
@@ -60,7 +59,7 @@ impl Part {
         Part { shard, about, place, taken: 0 }
     }
 
-    /// In how many it comes: one stands before its chunks, and one behind them.
+    /// Returns the number of chunks, including the header and the trailer.
     fn pieces(&self) -> u64 {
         self.about.chunks + 2
     }
@@ -79,10 +78,10 @@ impl std::fmt::Debug for SpreadBackup {
 }
 
 impl Keeper {
-    /// Begins a backup of all shards, with all that was acknowledged before.
+    /// Starts a backup of all shards that includes every acknowledged write.
     ///
     /// # Errors
-    /// Why there can be none now, and what to do.
+    /// Why no backup is possible now, with the remedy.
     pub async fn begin_backup(&self) -> Result<SpreadBackup, String> {
         let first = self.shards.first().replica();
         first.check_no_backup()?;
@@ -121,8 +120,8 @@ impl Keeper {
         })
     }
 
-    /// Has a node hold each shard's pool with that moment in it; in the order of the shards, the first of which is
-    /// here.
+    /// Pins a checkpoint with snapshot `id` for each shard, in shard order. The first shard's is
+    /// local.
     async fn begin_parts(&self, id: [u8; 16]) -> Result<Vec<Part>, String> {
         let first = self.shards.first();
         let upto = first.find_acknowledged().await?;
@@ -137,7 +136,8 @@ impl Keeper {
         [Ok(first)].into_iter().chain(others).collect()
     }
 
-    /// Has one of these nodes do that, this one if it can; the last ones first, for the first is to lead.
+    /// Pins one shard, locally if possible. Tries `nodes` in reverse, since the first is the
+    /// preferred leader.
     async fn begin_part(
         &self,
         shard: ShardId,
@@ -174,10 +174,10 @@ impl Keeper {
     }
 }
 
-/// Has all shards take a snapshot at one moment; the id that names the last attempt, and how that ended.
+/// Takes an atomic snapshot of all shards. Returns the id and the result of the last attempt.
 ///
-/// Each attempt has an id of its own. A failed one may have left its snapshot in some shards, or in their last
-/// commit, and a backup finds its moment by the name alone.
+/// Each attempt has its own id: a failed one may have left its snapshot in some shards or
+/// checkpoints, and a backup finds its snapshot by name alone.
 async fn take_moment<Done>(order: impl Fn(Action) -> Done) -> ([u8; 16], Result<(), String>)
 where
     Done: Future<Output = Result<(), String>>,
@@ -198,7 +198,7 @@ where
 }
 
 impl BackupSource {
-    /// Has the node there do a step; the bytes that come next, if any do.
+    /// Runs a backup step at the source and returns the next bytes, if any.
     async fn ask(
         &self,
         shard: ShardId,
@@ -233,7 +233,7 @@ impl BackupSource {
 }
 
 impl SpreadBackup {
-    /// The backup's description of itself.
+    /// Returns the backup's metadata.
     pub fn about(&self) -> &BackupAbout {
         &self.about
     }
@@ -247,21 +247,21 @@ impl SpreadBackup {
         there.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
     }
 
-    /// In how many pieces it comes.
+    /// Returns the total number of chunks.
     pub fn pieces(&self) -> u64 {
-        // As each pool, all together have one before them and one behind them.
+        // Each pool, and the backup as a whole, has a header and a trailer.
         self.about.chunks + 2 * self.about.shards + 2
     }
 
-    /// How long making the last piece took.
+    /// Returns how long the last chunk took to produce.
     pub fn took(&self) -> Duration {
         self.took
     }
 
-    /// The bytes that come next; None once all have been taken.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// Why it cannot go on, and what to do.
+    /// Why the backup cannot continue, with the remedy.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         let start = clock::now();
         self.keep_parts().await;
@@ -285,14 +285,14 @@ impl SpreadBackup {
         frame.pass(&piece);
         piece.splice(..0, number.into_iter().flatten());
         part.taken += 1;
-        // The node that held the pool lets go of it with its last piece, and need not be there any more.
+        // The source releases the pool with its last chunk, and is no longer needed.
         if part.taken == part.pieces() {
             self.parts.pop();
         }
         Ok(Some(piece))
     }
 
-    /// Tells those whose turn has yet to come that it will.
+    /// Sends keepalives for the remaining pools.
     async fn keep_parts(&mut self) {
         if self.kept.elapsed() < KEEP {
             return;
@@ -300,7 +300,7 @@ impl SpreadBackup {
         self.kept = clock::now();
         let id = self.about.id;
         let parts = self.parts.iter();
-        // A node that does not answer is met when its pool is due.
+        // A failure surfaces when that pool is read.
         join_all(parts.map(|part| part.place.ask(part.shard, id, BackupStep::Keep))).await;
     }
 }
@@ -308,7 +308,7 @@ impl SpreadBackup {
 impl Drop for SpreadBackup {
     fn drop(&mut self) {
         let id = self.about.id;
-        // A runtime that ends lets go of nothing elsewhere: then the nodes there find out by the silence.
+        // Without a runtime nothing can be sent, and the remote pins time out.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         for Part { shard, place, .. } in self.parts.drain(..) {
             if let BackupSource::There(..) = place {

@@ -1,6 +1,6 @@
-//! The shards' part in two questions. *Ready for traffic* is about this node's replicas: a shard without a leader
-//! counts against no node, or it would empty a load balancer. *Safe to stop* is about all shards, and
-//! [`safety`] answers it from a survey of the nodes.
+//! Shard health for two probes. *Readiness* covers this node's replicas; a leaderless shard counts
+//! against no node, or it would empty a load balancer. *Safe to stop* covers all shards, and
+//! [`safety`] decides it from a survey of the nodes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,9 +22,9 @@ use crate::cluster::placement::{Node, NodeState, next_place};
 use crate::raft::runtime::Instant;
 use crate::shard::replica::{Replica, Unready};
 
-/// A leader's report of this age proves that it outlived the last contact of a follower that is out of step.
+/// A report this recent proves that the leader was alive after a lagging follower lost contact.
 const RECENT: Duration = Duration::from_millis(700);
-/// A shard without a leader for so long is unavailable. An election is over by then, also after a restart.
+/// A shard without a leader for this long is unavailable. Covers an election, even after a restart.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(4);
 
 /// The state of a node's health checks.
@@ -46,31 +46,31 @@ pub(super) struct Health {
 }
 
 impl Keeper {
-    /// Has replicas count as unready while files of their artifacts are missing.
+    /// Makes replicas count as unready while their artifact files are missing.
     pub fn watch_artifacts(&self, artifacts: &Arc<Artifacts>) {
         self.health.artifacts.get_or_init(|| Arc::clone(artifacts));
     }
 
-    /// Tells the other nodes not to count on this one any more.
+    /// Makes this node report no healthy replicas.
     pub fn note_stopping(&self) {
         self.health.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Why this node is not ready for traffic, as far as its replicas go.
+    /// Returns why this node's replicas are not ready for traffic, if so.
     pub fn unready(&self) -> Option<Unready> {
         let here = self.shards.here();
         let counted = here.iter().map(|router| router.replica()).filter_map(|replica| {
             self.unready_replica(replica).filter(|why| self.counts_against_node(replica, why))
         });
-        // A reason that passes by itself must not hide one that does not.
+        // A transient reason must not hide a persistent one.
         let why =
             counted.min_by_key(|why| *why == Unready::Behind).or_else(|| self.missing_replica());
         self.health.was_ready.fetch_or(why.is_none(), Ordering::Relaxed);
         why
     }
 
-    /// Whether a replica's trouble is this node's own. It is not if the shard has no leader, or one that is in trouble
-    /// too: then it would take all the shard's nodes out of service.
+    /// Whether a replica's problem is local to this node. False if the shard has no leader or an
+    /// unhealthy one, since all its nodes would then be taken out of service.
     pub fn is_at_fault(&self, replica: &Replica) -> bool {
         let shard = replica.shard();
         let is_leader_unhealthy = || {
@@ -96,7 +96,7 @@ impl Keeper {
     }
 
     pub(super) fn judge_stop(&self, groups: &[Group]) -> Option<String> {
-        // It hears nothing of the cluster any more.
+        // A removed node gets no more updates from the cluster.
         let has_left =
             self.shards.first().replica().is_taken_out() && self.shards.here().len() == 1;
         if has_left { None } else { safety::why_unsafe_to_stop(groups, self.shards.node()) }
@@ -109,16 +109,17 @@ impl Keeper {
         start
     }
 
-    /// Takes note of a round of questions to all nodes.
+    /// Records a completed survey.
     pub(super) fn note_survey(&self) {
         self.health.first_survey.get_or_init(|| self.now());
-        // Nobody may probe this node before it is given further replicas.
+        // Evaluate readiness now, in case no probe arrives before this node is assigned more
+        // replicas.
         if self.shards.is_spread() && !self.health.was_complete.load(Ordering::Relaxed) {
             self.unready();
         }
     }
 
-    /// The shards in which the others can count on this node's replica.
+    /// Returns the shards whose local replica is healthy.
     pub(super) fn healthy_shards(&self) -> Vec<ShardId> {
         if self.health.is_stopping.load(Ordering::Relaxed) {
             return Vec::new();
@@ -146,7 +147,7 @@ impl Keeper {
         if replica.stop_reason().is_some() {
             return replica.members().len() == 1 || !self.is_unavailable(shard);
         }
-        // It is on its way here, which `missing_replica` judges, or away.
+        // The replica is joining, which `missing_replica` covers, or leaving.
         if !replica.is_voter() || replica.is_taken_out() {
             return false;
         }
@@ -259,7 +260,7 @@ impl Keeper {
     }
 }
 
-/// Whether a shard has fewer voters in the cluster than it should, and is getting another or has a node for one.
+/// Whether a shard is under-replicated and a repair is in progress or possible.
 fn is_being_repaired(map: &ShardMap, seen: &Seen, shard: ShardId, led: &Led) -> bool {
     let Some(placed) = map.shards.get(&shard) else { return false };
     let is_member = |node: &&NodeId| seen.nodes.contains_key(node);

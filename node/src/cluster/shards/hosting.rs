@@ -1,4 +1,4 @@
-//! Begins a replica of each shard that the map places on this node, and ends those that it does not.
+//! Starts the replicas that the map places on this node, and removes the others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,14 +23,14 @@ use crate::shard::host::Host;
 use crate::shard::recovery::Member;
 use crate::shard::replica::{Replica, ReplicaConfig};
 
-/// How long a replica that is not reached any more goes on at the least, and at most while somebody waits for
-/// its answer.
+/// Minimum and maximum drain time of an unrouted replica. It exceeds the minimum only while replies
+/// are pending.
 const LEAVE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
-/// Between two looks at the map.
+/// Interval between checks of the map.
 const LOOK: Duration = Duration::from_millis(20);
-/// The same while one shard has all keys.
+/// The poll interval while the data is unsharded.
 const LOOK_AT_FIRST: Duration = Duration::from_millis(100);
-/// After a replica could not be begun.
+/// Delay after a replica failed to start.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// The pools and threads of a node's replicas: a [`Host`], or a simulated one.
@@ -89,10 +89,10 @@ impl ReplicaHost for Host {
 }
 
 impl Keeper {
-    /// Takes note of what the cluster has agreed on, as far as this node knows; false when that is nothing new.
+    /// Adopts the map in the local replica of the first shard. Returns whether it changed.
     pub fn follow_map(&self) -> bool {
         let first = self.shards.first().replica();
-        // One more than the entry: the first has the number 0.
+        // Offset by one, because log indexes start at 0.
         let applied = first.applied().0 + 1;
         if self.looked_upto.swap(applied, Ordering::Relaxed) == applied {
             return false;
@@ -105,7 +105,8 @@ impl Keeper {
         is_news
     }
 
-    /// Has this node go by the leader's map; false if no leader answers. `stats` are the calling thread's.
+    /// Fetches and adopts the leader's map. Returns false if no leader answers. `stats` is the
+    /// calling thread's.
     pub async fn refresh_map(&self, stats: &Stats) -> bool {
         let mut submission = Submission::new();
         let mut way = ShardClient::new(self.shards.first(), 0, stats, &mut submission);
@@ -119,10 +120,10 @@ impl Keeper {
         true
     }
 
-    /// Begins replicas of the shards whose pools lie here, before anybody is let in.
+    /// Starts the replicas whose pools exist locally. Call before accepting clients.
     ///
     /// # Errors
-    /// A text that says what is wrong and what to do.
+    /// A message with the problem and its remedy.
     pub fn begin_known(&self) -> Result<(), String> {
         self.host.finish_ends();
         self.follow_map();
@@ -131,7 +132,7 @@ impl Keeper {
         }
         for (shard, placed) in &self.shards.table().map.shards {
             if self.host.has_pool(*shard) {
-                // Its last process may have died before the group had begun.
+                // The previous process may have crashed before initializing the group.
                 self.begin(*shard, placed.seed == Some(self.shards.node()))?;
             }
         }
@@ -154,7 +155,7 @@ impl Keeper {
         }
     }
 
-    /// Has what is due in the background done for a shard's replica.
+    /// Spawns a replica's background tasks, once.
     fn attend_to(&self, router: Arc<Router>) {
         let shard = router.replica().shard();
         self.tasks.lock().entry(shard).or_insert_with(|| {
@@ -164,7 +165,7 @@ impl Keeper {
         });
     }
 
-    /// Does for as long as the node runs what the map says of it.
+    /// Reconciles the local replicas with the map, forever.
     pub(super) async fn host_all(self: &Keeper) {
         let mut swept_at = None;
         loop {
@@ -172,13 +173,13 @@ impl Keeper {
             if self.shards.is_spread() {
                 let table = self.shards.table();
                 if swept_at.replace(table.map.revision) != Some(table.map.revision) {
-                    // A replica that runs is ended below.
+                    // Running replicas are removed below.
                     self.host.remove_pools(&|shard| {
                         is_given_up(&table.map, shard) && self.shards.by_id(shard).is_none()
                     });
                 }
-                // A map from before the last start may place a replica here that has left since, and have it
-                // begin a group that there is.
+                // A stale map from before the restart could recreate a replica that has since left,
+                // and reinitialize an existing group.
                 let is_current = self.shards.first().replica().has_caught_up();
                 for (shard, placed) in &table.map.shards {
                     let here = self.shards.by_id(*shard);
@@ -207,8 +208,8 @@ impl Keeper {
         }
     }
 
-    /// Whether a replica is not to be here any more, and its group knows, as far as was heard by asking at `since`
-    /// or later. A backup that is taken of it comes to its end first.
+    /// Whether a replica can be removed: the map excludes it and its group has let it go, according
+    /// to reports requested at `since` or later. A running backup finishes first.
     fn is_over(&self, replica: &Arc<Replica>, since: Option<Instant>) -> bool {
         let (shard, own, table) = (replica.shard(), self.shards.node(), self.shards.table());
         if is_given_up(&table.map, shard) {
@@ -220,8 +221,8 @@ impl Keeper {
         {
             return false;
         }
-        // Only the leader's word counts: the group needs this replica's vote until it has agreed that the
-        // replica goes, and the replica itself takes that for agreed too early.
+        // Trust only the leader: the group needs this replica's vote until the removal is
+        // committed, and the replica itself sees the removal too early.
         match since {
             Some(since) => self.standings.have_let_go(own, shard, table.map.revision, since),
             None => {
@@ -234,8 +235,8 @@ impl Keeper {
     async fn end(&self, router: Arc<Router>) {
         let (replica, start) = (Arc::clone(router.replica()), self.now());
         let shard = replica.shard();
-        // From here on its group does not reach it. What was heard before is some moments old: the group may have
-        // taken the replica in again since, and count on what that has acknowledged.
+        // Disconnect the replica from its group, then check again: since the last report, the group
+        // may have re-added it and relied on its acknowledgements.
         self.shards.remove(shard);
         self.ask_all().await;
         if !self.is_over(&replica, Some(start)) {
@@ -243,8 +244,8 @@ impl Keeper {
         }
         self.tasks.lock().remove(&shard);
         (self.lose)();
-        // Clients' commands that are on their way end first, however busy the machine is: their clients would lose
-        // their connections, for nobody could say what became of the commands.
+        // Drain in-flight commands, however busy the machine is. Their outcome would otherwise be
+        // unknown, and their clients disconnected.
         self.rest(LEAVE.0).await;
         while (router.is_serving() || replica.owes_answers()) && self.now() - start < LEAVE.1 {
             self.rest(LOOK).await;

@@ -1,4 +1,4 @@
-//! How the data lie over shards and nodes, for operators and their tools.
+//! Reports the distribution of data over shards and nodes, for operators and tools.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use super::reach::ANSWERS;
 use super::standing::slots_in;
 use crate::shard::replica::GroupMember;
 
-/// The shards that are not well, wherever they lie.
+/// The unhealthy shards of the whole cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Troubles {
-    /// Those that nobody leads with a majority.
+    /// Shards without a leader that has a quorum.
     pub down: Vec<ShardId>,
-    /// Those that work with fewer answering voters than they should have.
+    /// Shards that are available but under-replicated.
     pub short: Vec<ShardId>,
 }
 
 impl Keeper {
-    /// The shards that are not well, as this node has heard it last.
+    /// Returns the unhealthy shards, according to the last reports.
     pub fn troubles(&self) -> Troubles {
         let mut troubles = Troubles::default();
         if self.peers.is_none() || !self.shards.is_spread() {
@@ -44,7 +44,7 @@ impl Keeper {
         troubles
     }
 
-    /// How they lie at this moment, and whether they could do without this node.
+    /// Surveys all nodes and returns the layout, including whether this node is safe to stop.
     pub async fn layout(&self) -> Value {
         let since = self.survey().await;
         let (mut layout, groups) = (self.known_layout(), self.groups(since));
@@ -60,7 +60,7 @@ impl Keeper {
         layout
     }
 
-    /// How they lie, as this node has heard it last.
+    /// Returns the layout according to the last reports.
     pub fn known_layout(&self) -> Value {
         let map = self.map().unwrap_or_else(|| ShardMap::unspread(self.settings.replicas));
         let members = self.shards.first().replica().members();
@@ -91,7 +91,7 @@ impl Keeper {
             None => self.settings.address.clone(),
         };
         json!({
-            // As text: numbers of JSON have no room for all of them everywhere.
+            // A string, because not all JSON parsers preserve 64-bit integers.
             "node": member.node.to_string(),
             "address": format!("{host}:{port}"),
             "zone": standing.zone,
@@ -112,19 +112,19 @@ impl Keeper {
         units: Option<&Units>,
     ) -> Value {
         let text = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-        // One that has died led it when it was heard last.
+        // A dead node's last report still claims leadership.
         let led = self.standings.led(shard);
         let (leader, led) = led.filter(|(by, led)| self.answers(*by) && !led.is_missed).unzip();
         let last = self.standings.last_led(shard).map(|(_, last)| last);
         let units = units.cloned().unwrap_or_default();
-        // A leader that has yet to see this map knows of nothing that is to leave.
+        // A leader that has not seen this map does not know about its migrations.
         let leaving = last.as_ref().filter(|last| last.revision >= revision || last.leaving > 0);
         json!({
             "shard": shard.0,
             "leader": leader.map(|leader| leader.to_string()),
             "nodes": text(&placed.nodes),
             "voters": last.as_ref().map(|last| text(&last.voters)).unwrap_or_default(),
-            // Null without a leader: nobody can say.
+            // Null (unknown) without a leader.
             "keys": led.as_ref().map(|led| led.keys.iter().map(|(keys, _)| keys).sum::<u64>()),
             "bytes": led.as_ref().map(|led| led.bytes),
             "limit_bytes": led.as_ref().map(|led| led.limit_bytes),
@@ -137,16 +137,16 @@ impl Keeper {
     }
 }
 
-/// What a shard has, or is to have.
+/// The slots and databases assigned to a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Units {
     /// Slots of database 0, the first and the last of each run.
     slots: Vec<[u16; 2]>,
     /// Whole databases.
     databases: Vec<u64>,
-    /// How many of both have yet to come.
+    /// Number of units still to migrate in.
     coming: u64,
-    /// How many it had that are to go elsewhere.
+    /// Number of units to migrate out.
     leaving: u64,
     /// The slots that it had before the migration that is under way.
     slots_before: u64,

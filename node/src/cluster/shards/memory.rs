@@ -1,9 +1,9 @@
-//! Shares out a node's memory among the shards that it has replicas of.
+//! Divides a node's memory among its replicas.
 //!
-//! Each shard has a limit, on which its group has agreed: so all its replicas admit the same. Who leads it sets it
-//! again and again, to what the shard holds and its part of what is free on the fullest of its nodes. Half of that
-//! goes to those that grow, as fast as they do. What a node holds together may come to a little more than its
-//! `--memory` for the moment in which all of them grow at once.
+//! Each shard's limit is committed through its log, so all replicas admit the same writes. The
+//! leader periodically sets it to the shard's size plus its share of the free memory on its fullest
+//! node. Half of the free memory is divided by growth rate. A node may briefly exceed `--memory`
+//! slightly if all its shards grow at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,13 @@ use super::standing::Standing;
 use crate::routing::client::ShardClient;
 use crate::shard::batch::Submission;
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
-/// What the first shard may always take: users and the map are kept there.
+/// Guaranteed headroom of the first shard, which stores the users and the map.
 const FIRST_BYTES: u64 = 4 << 20;
-/// A limit is set anew when it leaves another room than it should, by this part of that and so many bytes.
+/// A limit is updated when it is off by more than the headroom divided by `.0`, plus `.1` bytes.
 const OFF: (u64, u64) = (8, 64 << 10);
 
-/// What a shard may come to that holds `bytes` and grew by `grown`, on a node that stands like this.
+/// Returns the limit that one node allows a shard that holds `bytes` and grew by `grown`.
 fn share(standing: &Standing, bytes: u64, grown: u64, grown_in_all: u64) -> u64 {
     let free = standing.capacity_bytes.saturating_sub(standing.used_bytes);
     let even = free / 2 / standing.replicas.max(1);
@@ -34,10 +33,10 @@ fn share(standing: &Standing, bytes: u64, grown: u64, grown_in_all: u64) -> u64 
 }
 
 impl Keeper {
-    /// Shares out for as long as the node runs.
+    /// Adjusts the limits of the shards that this node leads, forever.
     pub(super) async fn share_memory(&self) {
         let mut submission = Submission::new();
-        // What each shard here held at the last look, and what it grew by, older growth counting less.
+        // Each local shard's last size and exponentially decayed growth.
         let mut held: BTreeMap<ShardId, (u64, u64)> = BTreeMap::new();
         loop {
             self.shards.are_spread().await;

@@ -1,11 +1,12 @@
-//! The data over several shards: how many there are, where their replicas lie, and which has which keys.
+//! Sharding: the number of shards, the placement of their replicas, and key ownership.
 //!
-//! All of that is one map ([`ShardMap`]), which the first shard keeps for all nodes. Its leader alone changes it
-//! ([`steering`], [`plan`]): when an operator orders something, and when nodes come, go or fill up. It knows them by what
-//! each node says of itself ([`standing`]). Everybody else does what the map says: nodes begin and end replicas
-//! ([`hosting`]), who leads a shard takes in its members ([`tending`]), shares out the memory ([`memory`]), and
-//! moves keys away that another is to have ([`crate::background::moving`]). So a step that was interrupted is
-//! taken again by whoever comes next. Snapshots and flushes of all shards are recorded there too ([`operation`]).
+//! One [`ShardMap`], stored in the first shard, holds all three. Only that shard's leader, the
+//! coordinator, changes it ([`steering`], [`plan`]): on admin commands, and when nodes join, leave
+//! or fill up. It relies on each node's status report ([`standing`]). All nodes reconcile with the
+//! map: they start and stop replicas ([`hosting`]), and each shard's leader changes its membership
+//! ([`tending`]), sets its share of memory ([`memory`]) and migrates keys
+//! ([`crate::background::moving`]). The next leader therefore repeats any interrupted step.
+//! Cluster-wide snapshots and flushes are also recorded in the map ([`operation`]).
 
 mod backup;
 mod health;
@@ -52,50 +53,51 @@ pub use layout::Troubles;
 use standing::{Standing, Standings};
 pub use steering::{ORDER_WITHIN, Order};
 
-/// With whom replicas of other shards than the first agree; for the one that begins its group, with itself.
+/// Builds the configuration of a replica of any shard but the first. The argument is true for the
+/// group's initial member.
 pub type Configure = Box<dyn Fn(bool) -> ReplicaConfig + Send + Sync>;
 
-/// Told of each replica that this node begins, before clients reach it.
+/// Called for each replica that this node starts, before clients can reach it.
 pub type Adopt = Box<dyn Fn(&Arc<Replica>) + Send + Sync>;
 
-/// What is done in the background for each replica, for as long as this node has it.
+/// Spawns a replica's background tasks, which run while this node hosts it.
 pub type Attend = Box<dyn Fn(Arc<Router>, &mut JoinSet<()>) + Send + Sync>;
 
-/// Told when this node has no replica of some shard any more, and so does not hear what changes there.
+/// Called when this node drops a replica, and so stops seeing that shard's changes.
 pub type Lose = Box<dyn Fn() + Send + Sync>;
 
-/// Has another node lead the first shard; false if none took over.
+/// Transfers leadership of the first shard. Yields false if no node took over.
 pub type Switchover = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// What a node is to its shards.
+/// A node's settings for sharding.
 #[derive(Default)]
 pub struct Settings {
-    /// What it may hold (`--memory`).
+    /// The node's capacity (`--memory`).
     pub capacity_bytes: u64,
-    /// Where clients reach a lone node: host and port.
+    /// Client host and port of a standalone node.
     pub address: (String, u16),
-    /// Where it stands: what fails together has the same zone (`--zone`).
+    /// The node's failure domain (`--zone`).
     pub zone: String,
     /// Where clients of Redis Cluster reach it: see [`Standing::direct`].
     pub direct: String,
     /// The same for clients of Redis Sentinel.
     pub sentinel: String,
-    /// How many replicas a shard is to have, where nobody has said otherwise.
+    /// The default replication factor.
     pub replicas: u16,
-    /// How many shards a cluster begins with; 1 until somebody orders more.
+    /// The initial number of shards; 1 leaves the data unsharded.
     pub shards: usize,
-    /// There were no data before this start: whatever is there by now came after it.
+    /// The node started without data.
     pub is_new: bool,
     /// It has a `requirepass` at the moment.
     pub has_password: AtomicBool,
 }
 
-/// A node's part in what is said above.
+/// Manages this node's shards according to the map.
 pub struct Keeper {
     host: Arc<dyn ReplicaHost>,
     shards: Shards,
     settings: Settings,
-    /// The way to the other nodes, and who this one is to them; None of a lone one.
+    /// The peer transport and this node's identity; `None` on a standalone node.
     peers: Option<(SharedTransport, Member)>,
     configure: Configure,
     adopt: Adopt,
@@ -103,13 +105,13 @@ pub struct Keeper {
     lose: Lose,
     standings: Standings,
     health: health::Health,
-    /// Hands over the leadership of the first shard with regard for this node's clients.
+    /// Transfers leadership of the first shard, and handles this node's clients meanwhile.
     switchover: OnceLock<Switchover>,
-    /// The entry of the first shard's log up to which its map was looked at.
+    /// The first shard's log index at which the map was last read.
     looked_upto: AtomicU64,
-    /// What is done for each replica.
+    /// The background tasks of each replica.
     tasks: Mutex<BTreeMap<ShardId, JoinSet<()>>>,
-    /// Held by whoever changes the map.
+    /// Serializes changes of the map.
     steering: tokio::sync::Mutex<()>,
     /// Held while an operation on all shards runs, and taken before `steering`.
     operating: tokio::sync::Mutex<()>,
@@ -126,7 +128,7 @@ impl fmt::Debug for Keeper {
 }
 
 impl Keeper {
-    /// Of a node with that host. Nothing is done before [`Keeper::begin`].
+    /// Creates the manager, which is idle until [`Keeper::begin`].
     pub fn new(
         host: Arc<impl ReplicaHost + 'static>,
         shards: Shards,
@@ -168,7 +170,7 @@ impl Keeper {
         self.shards.first().replica().executor().rest(duration).await;
     }
 
-    /// Has [`Order::HandOver`] carried out by `switchover` from now on.
+    /// Sets the handler of [`Order::HandOver`].
     pub fn hand_over_by(&self, switchover: Switchover) {
         self.switchover.get_or_init(|| switchover);
     }
@@ -180,12 +182,12 @@ impl Keeper {
         }
     }
 
-    /// How this node stands.
+    /// Returns this node's status.
     pub fn standing(&self) -> Standing {
         Standing::of(&self.shards, &self.settings, self.healthy_shards())
     }
 
-    /// Has this node's reports say whether it has a `requirepass`.
+    /// Records whether this node has a `requirepass`, for its status reports.
     pub fn note_password(&self, has_password: bool) {
         self.settings.has_password.store(has_password, Ordering::Relaxed);
     }
@@ -200,12 +202,13 @@ impl Keeper {
             .map(|(node, _)| node)
     }
 
-    /// This node's standing, for a node that asks.
+    /// Returns this node's status as a reply to a peer.
     pub fn tell_standing(&self) -> Reply {
         standing::answer(&self.standing())
     }
 
-    /// Keys of each database in all shards, and those of them with a deadline, as their leaders last reported them.
+    /// Returns each database's key count and count of keys with a TTL, summed over the leaders'
+    /// last reports.
     pub fn keys(&self) -> Vec<(u64, u64)> {
         let mut all = vec![(0, 0); cairn_store::Db::CLASSIC as usize];
         let shards = self.shards.table();
@@ -223,18 +226,18 @@ impl Keeper {
         self.host.replayed_entries()
     }
 
-    /// What the cluster has agreed on; None while one shard has all keys.
+    /// Returns the committed shard map, or `None` while the data is unsharded.
     pub fn map(&self) -> Option<ShardMap> {
         self.shards.is_spread().then(|| self.shards.table().map.clone())
     }
 
-    /// Whether this node steers: it leads the first shard.
+    /// Whether this node is the coordinator: the first shard's leader.
     fn steers(&self) -> bool {
         let first = self.shards.first().replica();
         first.leads() && first.is_in_term()
     }
 
-    /// Hears how the nodes stand, again and again while that matters to anybody.
+    /// Polls the status of all nodes. A standalone node starts only once it is sharded.
     async fn hear(&self) {
         if self.peers.is_none() {
             self.shards.are_spread().await;
@@ -250,7 +253,7 @@ impl Keeper {
         }
     }
 
-    /// Asks all nodes how they stand.
+    /// Requests the status of all nodes.
     async fn ask_all(&self) {
         self.standings.note(self.shards.node(), self.standing(), self.now());
         if let Some((transport, _)) = &self.peers {
@@ -260,7 +263,7 @@ impl Keeper {
         }
     }
 
-    /// Does the node's part, and never returns.
+    /// Runs all shard management tasks. Never returns.
     pub async fn keep(&self) {
         let groups = join(self.tend(), self.share_memory());
         let coordinating = join(self.steer(), self.resume_operations());
@@ -268,36 +271,36 @@ impl Keeper {
     }
 }
 
-/// Between two rounds of questions to the other nodes.
+/// Interval between status polls.
 const HEAR: Duration = Duration::from_millis(200);
-/// The same while there is one shard: then they only tell where clients reach each other.
+/// The poll interval with a single shard, when reports only convey client addresses.
 const HEAR_OF_ONE: Duration = Duration::from_secs(1);
 
-/// The thread that does all that.
+/// The thread that runs shard management.
 pub struct KeeperThread {
     keeper: Arc<Keeper>,
     handle: JoinHandle<()>,
 }
 
 impl KeeperThread {
-    /// Starts it.
+    /// Starts the thread.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn start(keeper: Arc<Keeper>) -> std::io::Result<KeeperThread> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let kept = Arc::clone(&keeper);
         let thread = crate::ops::threads::named("cairn-shards");
         let handle = thread.spawn(move || {
             runtime.block_on(select(pin!(kept.stop.notified()), pin!(kept.keep())));
-            // What is under way in the background ends here.
+            // Aborts the replicas' background tasks.
             kept.tasks.lock().clear();
             runtime.shutdown_timeout(Duration::from_secs(1));
         })?;
         Ok(KeeperThread { keeper, handle })
     }
 
-    /// Ends it: replicas stay as they are.
+    /// Stops the thread. The replicas keep running.
     pub fn stop(self) {
         self.keeper.stop.notify_one();
         // It panics only if a task's clean-up does, and then there is nothing left to end.

@@ -1,7 +1,9 @@
-//! Steering and tending against a model of Raft groups, in which nodes die at any step of any change.
+//! Tests the coordinator and membership changes against a model of Raft groups, in which nodes die
+//! at any step.
 //!
-//! A node may die whenever each shard with keys keeps a majority. It then comes back, is replaced, or stays away.
-//! All changes must end. `CAIRN_SEED=n` repeats one history, `CAIRN_SEEDS=n` runs that many.
+//! A node may die whenever each shard with keys keeps a majority. It then returns, is replaced, or
+//! stays down. All changes must complete. `CAIRN_SEED=n` repeats one history; `CAIRN_SEEDS=n` runs
+//! that many.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +18,10 @@ use super::tending::{Step, next_step};
 use crate::cluster::placement::{self, Node, NodeState};
 use crate::shard::replica::GroupMember;
 
-/// Ticks of silence after which a node is lost to changes, and after which it is gone.
+/// Ticks of silence until changes stop waiting for a node, and until it counts as gone.
 const LOST_TICKS: u64 = 10;
 const GONE_TICKS: u64 = 40;
-/// Ticks with orders and deaths, and ticks that the cluster has to heal after them.
+/// Ticks with admin commands and crashes, and ticks allowed for recovery.
 const TROUBLE_TICKS: u64 = 150;
 const HEALING_TICKS: u64 = 1500;
 
@@ -28,7 +30,7 @@ type Nodes = BTreeSet<NodeId>;
 #[derive(Debug, Default)]
 struct Group {
     voters: Nodes,
-    /// The voters after the change that is agreed on half way.
+    /// The new voters during joint consensus.
     next: Option<Nodes>,
     learners: Nodes,
     leader: Option<NodeId>,
@@ -54,7 +56,7 @@ struct World {
     /// The nodes that do not run, and since when.
     dead: BTreeMap<NodeId, u64>,
     groups: BTreeMap<ShardId, Group>,
-    /// What the steering node has heard of each shard, and from whom.
+    /// The coordinator's last report on each shard, and its sender.
     heard: BTreeMap<ShardId, (NodeId, Led)>,
     last_node: u64,
 }
@@ -159,7 +161,7 @@ impl World {
         u64::from(!all_work || self.rng.one_in(2))
     }
 
-    /// A group elects, takes a step, and says how it stands.
+    /// Lets a group elect a leader, report its status and take one step.
     fn run(&mut self, shard: ShardId, group: &mut Group, leaving: u64) {
         let works = group.has_majority(|node| self.is_up(*node));
         group.leader = group.leader.filter(|leader| self.is_up(*leader));
@@ -227,7 +229,7 @@ impl World {
         }
     }
 
-    /// An operator orders something.
+    /// Issues a random admin command.
     fn order(&mut self) {
         let (kind, count) = (self.rng.below(4), 1 + self.rng.below(3));
         let node = self.pick(self.members.keys().copied().collect()).expect("there are members");
@@ -286,7 +288,7 @@ impl World {
         }
     }
 
-    /// What is still wrong.
+    /// Describes a remaining problem, if any.
     fn fault(&self) -> Option<String> {
         if self.map.is_moving() || !plan::empty_shards(&self.map).is_empty() {
             return Some("keys have yet to move".to_owned());
@@ -347,7 +349,7 @@ fn every_change_ends_whoever_dies_in_it() {
     seeds(60).for_each(history);
 }
 
-/// Four voters, of which one is dead, would stop for good if the newcomer died too.
+/// Four voters with one dead would lose their quorum permanently if the new one died too.
 #[test]
 fn a_newcomer_takes_the_vote_of_a_dead_member_in_one_step() {
     let members = [(1, true), (2, true), (3, false)].map(|(n, up)| member(NodeId(n), true, up));

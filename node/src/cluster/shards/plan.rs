@@ -1,7 +1,7 @@
-//! The next map of the shards, as a pure function of the last one and of what the steering node has heard.
+//! Computes the next shard map, as a pure function of the current map and the coordinator's view.
 //!
-//! No step may wait for a node that does not come back. So a change that such a node holds up is taken back, and
-//! [`placement`] plans anew with the nodes that are left.
+//! No step may wait for a node that never returns. A change blocked by such a node is rolled back,
+//! and [`placement`] replans with the remaining nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,21 @@ use cairn_protocol::slot_map::{Placed, ShardMap};
 use super::standing::Led;
 use crate::cluster::placement::{self, Action, Node, Replicas, Situation};
 
-/// The cluster as the steering node sees it.
+/// The coordinator's view of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     /// Its members.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The members that have been silent for so long that no change waits for them.
     pub silent: BTreeSet<NodeId>,
-    /// The last word of each shard's leader. A leader that has fallen silent counts as missed.
+    /// The last report of each shard's leader. A silent leader counts as having no quorum.
     pub led: BTreeMap<ShardId, Led>,
     /// Sizes of shards are rounded up to this. A smaller difference is not worth a move.
     pub grain_bytes: u64,
 }
 
 impl Seen {
-    /// A shard, if its leader has a majority behind it.
+    /// Returns a shard's status if its leader has a quorum.
     fn working(&self, shard: ShardId) -> Option<&Led> {
         self.led.get(&shard).filter(|led| !led.is_missed)
     }
@@ -34,7 +34,7 @@ impl Seen {
         self.silent.contains(&node) || !self.nodes.contains_key(&node)
     }
 
-    /// What decisions about places depend on.
+    /// Builds the input for placement.
     pub fn situation(&self, map: &ShardMap) -> Situation {
         let grain = self.grain_bytes.max(1);
         let replicas = |(shard, placed): (&ShardId, &Placed)| {
@@ -58,7 +58,7 @@ impl Seen {
     }
 }
 
-/// Whether a group has agreed that all the nodes of its place vote.
+/// Whether all nodes in `placed` are committed voters.
 fn all_vote(placed: &Placed, led: &Led) -> bool {
     !led.is_changing && placed.nodes.iter().all(|node| led.voters.contains(node))
 }
@@ -70,13 +70,13 @@ pub(super) fn empty_shards(map: &ShardMap) -> Vec<ShardId> {
     map.shards.keys().copied().filter(|shard| !owners.contains(shard)).collect()
 }
 
-/// Whether a shard was given up before it had keys. Numbers only rise, so every later map says the same.
+/// Whether a shard was abandoned before it had keys. Ids only increase, so all later maps agree.
 pub(super) fn is_given_up(map: &ShardMap, shard: ShardId) -> bool {
     let has_later = map.shards.keys().next_back().is_some_and(|last| *last > shard);
     shard != ShardId::FIRST && has_later && !map.shards.contains_key(&shard)
 }
 
-/// Takes note of what has come to its end, and gives new shards their units once all of them work.
+/// Records completed changes, and assigns units to new shards once all of them are available.
 pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
     for (shard, placed) in &mut map.shards {
         if seen.working(*shard).is_some_and(|led| all_vote(placed, led)) {
@@ -96,13 +96,13 @@ pub(super) fn take_note(map: &mut ShardMap, seen: &Seen) {
     let empty = empty_shards(map);
     let works =
         |shard: &ShardId| map.shards[shard].seed.is_none() && seen.working(*shard).is_some();
-    // An operation keeps its shards to the end.
+    // The set of shards must not change during a cluster-wide operation.
     if !empty.is_empty() && empty.iter().all(works) && !map.is_moving() && map.operation.is_none() {
         map.divide();
     }
 }
 
-/// Adds a new shard on each of these lists of nodes. The first node of a list begins the shard's group.
+/// Adds one shard per list of nodes. The first node of a list initializes the group.
 pub(super) fn add_shards(map: &mut ShardMap, places: Vec<Vec<NodeId>>) {
     let next = map.shards.keys().next_back().map_or(1, |shard| shard.0 + 1);
     for (shard, nodes) in (next..).map(ShardId).zip(places) {
@@ -111,7 +111,7 @@ pub(super) fn add_shards(map: &mut ShardMap, places: Vec<Vec<NodeId>>) {
     }
 }
 
-/// Takes back every change that waits for a lost node. Returns a line about each for the log.
+/// Rolls back every change that waits for a lost node. Returns a log message for each.
 pub(super) fn take_back(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
     let mut lines = replace_unborn(map, seen);
     for (shard, placed) in &mut map.shards {
@@ -136,15 +136,15 @@ fn obstacle(placed: &Placed, led: &Led, seen: &Seen) -> Option<(NodeId, Option<N
     if let Some(newcomer) = lost().find(|node| !led.voters.contains(node)) {
         return Some((newcomer, stays));
     }
-    // A group lets no voter go that it needs for a majority.
+    // A group never removes a voter that it needs for a majority.
     let is_needed =
         |node: &NodeId| !seen.is_lost(*node) && lost().count() * 2 >= placed.nodes.len();
     let stays = stays.filter(is_needed)?;
     Some((lost().next()?, Some(stays)))
 }
 
-/// Puts new shards in the place of empty ones that wait for a lost node. They get other numbers: the lost node may
-/// have begun the old group, and must not meet a second one of that number when it comes back.
+/// Replaces empty shards that wait for a lost node. The replacements get new ids: the lost node may
+/// have initialized the old group, and must not find a second group with that id when it returns.
 fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
     let mut unborn = empty_shards(map);
     unborn.retain(|shard| {
@@ -169,7 +169,7 @@ fn replace_unborn(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
     unborn.iter().map(line).collect()
 }
 
-/// Enters an action into the map.
+/// Applies a placement action to the map.
 pub(super) fn begin(map: &mut ShardMap, seen: &Seen, action: Action) {
     match action {
         Action::Move { shard, from, to } => {
@@ -189,7 +189,7 @@ pub(super) fn begin(map: &mut ShardMap, seen: &Seen, action: Action) {
     }
 }
 
-/// Has a replica on another node, one more, or one less.
+/// Moves, adds or removes a replica.
 pub(super) fn exchange(placed: &mut Placed, from: Option<NodeId>, to: Option<NodeId>) {
     placed.nodes.retain(|node| Some(*node) != from);
     placed.nodes.extend(to);

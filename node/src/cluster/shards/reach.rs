@@ -1,4 +1,4 @@
-//! The leader of each shard, and the addresses of nodes, for clients that go there by themselves.
+//! Shard leaders and node addresses, for topology-aware clients.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::Keeper;
 use super::standing::Standing;
 use crate::routing::Way;
 
-/// A node that has said nothing for so long does not answer.
+/// A node that is silent for this long counts as unresponsive.
 pub(super) const ANSWERS: Duration = Duration::from_secs(3);
 
 impl Keeper {
@@ -54,18 +54,18 @@ impl Keeper {
         self.said(node, &self.settings.zone, |said| &said.zone)
     }
 
-    /// Host and port at which clients of Redis Cluster reach a node; None where it has not said so. Without a
-    /// host it is where they reach the node anyway.
+    /// Returns a node's address for Redis Cluster clients, if it reported one. An empty host means
+    /// the node's usual client host.
     pub fn direct_address(&self, node: NodeId) -> Option<(String, u16)> {
         self.address(node, &self.said(node, &self.settings.direct, |said| &said.direct))
     }
 
-    /// The same for clients of Redis Sentinel.
+    /// Returns a node's address for Redis Sentinel clients, if it reported one.
     pub fn sentinel_address(&self, node: NodeId) -> Option<(String, u16)> {
         self.address(node, &self.said(node, &self.settings.sentinel, |said| &said.sentinel))
     }
 
-    /// A text of another node's standing, or this node's `own`.
+    /// Returns a field of another node's status, or `own` for this node.
     fn said(&self, node: NodeId, own: &str, text: fn(&Standing) -> &String) -> String {
         match node == self.shards.node() {
             true => own.to_owned(),

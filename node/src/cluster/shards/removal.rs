@@ -7,10 +7,10 @@ use cairn_protocol::ids::{NodeId, ShardId};
 use super::plan::empty_shards;
 use super::{Keeper, Order, safety};
 
-/// For so long a refusal is reconsidered: the shards that a dead member led may be electing.
+/// How long to retry before refusing: the shards that a dead member led may be electing.
 const ELECTED_WITHIN: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Released coordinators answer an order that they lack with these words.
+/// The error text of released coordinators for an unknown command.
 const UNKNOWN_ORDER: &str = "is of a build that does not know this";
 
 impl Keeper {

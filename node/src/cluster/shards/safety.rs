@@ -1,4 +1,5 @@
-//! Whether the shards can do without a node, for a while or for good. Pure functions of a survey of their groups.
+//! Decides whether a node can be stopped or removed safely. Pure functions of a survey of the
+//! groups.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,8 @@ impl Group {
     }
 }
 
-/// Why `node` should keep running for now: every shard must keep a majority, and no replica may be in the making.
+/// Returns why `node` must keep running: a shard would lack a majority, or a replica is being
+/// rebuilt.
 pub(super) fn why_unsafe_to_stop(groups: &[Group], node: NodeId) -> Option<String> {
     groups.iter().find_map(|group| group.why_needed(node)).or_else(|| {
         let group = groups.iter().find(|group| group.is_rebuilding)?;

@@ -1,5 +1,5 @@
-//! How each node stands: what it can hold and holds, and the shards that it leads. Nodes ask each other; what
-//! they hear is some hundred milliseconds old.
+//! Node status reports: capacity, usage and the shards led. Nodes poll each other, so reports are a
+//! few hundred milliseconds old.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,45 +28,46 @@ use crate::transport::{Call, Class, SharedTransport};
 /// How long a node may take to answer.
 const ANSWER: Duration = Duration::from_millis(500);
 
-/// A shard, as its leader knows it.
+/// A shard's status, as reported by its leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Led {
-    /// Those whose votes count.
+    /// The voting members.
     pub voters: Vec<NodeId>,
-    /// All in its group, those too that are being filled.
+    /// All members, including learners.
     pub members: Vec<NodeId>,
-    /// The group has yet to agree on them: one that leaves may be needed for that.
+    /// A membership change is not yet committed, and may still need a departing member.
     pub is_changing: bool,
     /// No majority answers the leader.
     pub is_missed: bool,
-    /// What its keys count as.
+    /// Data size counted against the limit.
     pub bytes: u64,
-    /// What they may come to.
+    /// The memory limit.
     pub limit_bytes: u64,
-    /// Keys, and those of them with a deadline: of each of the databases 0 to 15, and then of all others together.
+    /// Key count and count of keys with a TTL: for each of databases 0 to 15, then for all others
+    /// together.
     pub keys: Vec<(u64, u64)>,
-    /// Units that it has, and by the map of that revision another is to have.
+    /// Units still to migrate out, according to the map at `revision`.
     pub leaving: u64,
     /// The hash slots that it serves now; None from an older build.
     pub slots: Option<u64>,
     /// The revision of the map.
     pub revision: u64,
-    /// Its snapshots.
+    /// Number of snapshots.
     pub snapshots: u64,
-    /// Its clients wait until all shards have done something at one moment.
+    /// Its clients are blocked for an atomic operation on all shards.
     pub is_held: bool,
 }
 
-/// A node.
+/// A node's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// What it may hold (`--memory`).
+    /// Its capacity (`--memory`).
     pub capacity_bytes: u64,
-    /// What its replicas hold together.
+    /// Total size of its replicas.
     pub used_bytes: u64,
-    /// How many it has.
+    /// Number of replicas.
     pub replicas: u64,
-    /// Where it stands (`--zone`).
+    /// Its failure domain (`--zone`).
     pub zone: String,
     /// HOST:PORT for clients of Redis Cluster; without a host, that of its other clients; empty if there is
     /// none.
@@ -82,7 +83,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// This node's.
+    /// Returns this node's status.
     pub fn of(shards: &Shards, settings: &Settings, healthy: Vec<ShardId>) -> Standing {
         let (here, map) = (shards.here(), shards.is_spread().then(|| shards.table()));
         let map = map.as_ref().map(|table| &table.map);
@@ -135,7 +136,7 @@ impl Standing {
         told.to_string().into()
     }
 
-    /// What a node says; of a build that says less, the rest is as if there were nothing.
+    /// Decodes a report. Fields that an older build omits get their defaults.
     fn decode(bytes: &[u8]) -> Option<Standing> {
         let told: Value = serde_json::from_slice(bytes).ok()?;
         let number = |of: &Value, name: &str| of[name].as_u64().unwrap_or_default();
@@ -179,14 +180,14 @@ impl Standing {
 }
 
 impl Led {
-    /// Whether `node` has no part in the group any more, nor ever needs to be heard for that: by the map of
-    /// `revision` it is to have none.
+    /// Whether the group has committed the removal of `node` and has seen the map at `revision`,
+    /// which excludes it.
     pub fn has_let_go(&self, node: NodeId, revision: u64) -> bool {
         self.revision >= revision && !self.is_changing && !self.members.contains(&node)
     }
 }
 
-/// Whether a change of voters is under way, in which the old ones count as well as the new.
+/// Whether the group is in joint consensus.
 pub(super) fn is_half_way(replica: &Replica, members: &[GroupMember]) -> bool {
     let agreed = replica.agreed_voters();
     members.iter().any(|member| member.is_voter != agreed.contains(&member.node))
@@ -194,7 +195,7 @@ pub(super) fn is_half_way(replica: &Replica, members: &[GroupMember]) -> bool {
 
 fn led(replica: &Arc<Replica>, map: Option<&ShardMap>) -> Led {
     let members = replica.members();
-    // Asked after them: what was agreed meanwhile holds of them too.
+    // Checked after reading `members`, so that a committed membership covers them too.
     let is_changing = !replica.are_members_agreed() || is_half_way(replica, &members);
     let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node);
     let engine = replica.read();
@@ -237,7 +238,7 @@ pub(super) fn slots_in(run: Run) -> u64 {
     u64::from(SLOTS.saturating_sub(run.first.get())).min(run.count().into())
 }
 
-/// What was heard of all nodes, this one among them, and when they were asked for it.
+/// The latest status of each node, including this one, with the time of the request.
 #[derive(Debug, Default)]
 pub struct Standings {
     nodes: Mutex<BTreeMap<NodeId, (Instant, Standing)>>,
@@ -246,17 +247,17 @@ pub struct Standings {
 }
 
 impl Standings {
-    /// All that was heard of, and when.
+    /// Returns all reports with their request times.
     pub fn all(&self) -> BTreeMap<NodeId, (Instant, Standing)> {
         self.nodes.lock().clone()
     }
 
-    /// A part of what a node has said, or of the moment at which it was asked.
+    /// Applies `part` to a node's latest report and its request time.
     pub fn heard<T>(&self, node: NodeId, part: impl FnOnce(Instant, &Standing) -> T) -> Option<T> {
         self.nodes.lock().get(&node).map(|(asked, standing)| part(*asked, standing))
     }
 
-    /// How the leader of a shard knows it, and who that is.
+    /// Returns a shard's most recently reported leader and status.
     pub fn led(&self, shard: ShardId) -> Option<(NodeId, Led)> {
         let known = self.nodes.lock();
         let newest = known.iter().filter(|(_, (_, standing))| standing.leads.contains_key(&shard));
@@ -264,8 +265,8 @@ impl Standings {
         Some((*node, standing.leads[&shard].clone()))
     }
 
-    /// The best word on each shard: of a leader that a majority answers, if there is one, and else the newest. A
-    /// leader that has said nothing for `old` counts as missed.
+    /// Returns each shard's best report: from a leader with a quorum if any, else the newest. A
+    /// report older than `old` counts as having no quorum.
     pub fn all_led(&self, now: Instant, old: Duration) -> BTreeMap<ShardId, Led> {
         let known = self.nodes.lock();
         let mut words = Vec::new();
@@ -282,8 +283,8 @@ impl Standings {
         best
     }
 
-    /// Whether all that led a shard when they were asked, at `since` or later, have let go of `node`: by the map
-    /// of `revision` it is to have no part in the group.
+    /// Whether all leaders of `shard`, in reports requested at `since` or later, have removed
+    /// `node` as the map at `revision` requires.
     pub fn have_let_go(&self, node: NodeId, shard: ShardId, revision: u64, since: Instant) -> bool {
         let known = self.nodes.lock();
         let newer = known.iter().filter(|(_, (asked, _))| *asked >= since);
@@ -292,10 +293,10 @@ impl Standings {
         leaders.next().is_some_and(lets_go) && leaders.all(lets_go)
     }
 
-    /// Takes note of how a node stands that was asked at `asked`.
+    /// Records a status that was requested at `asked`.
     pub fn note(&self, node: NodeId, standing: Standing, asked: Instant) {
         let mut nodes = self.nodes.lock();
-        // Rounds of questions overlap.
+        // Surveys can overlap.
         if nodes.get(&node).is_some_and(|(newest, _)| *newest > asked) {
             return;
         }
@@ -313,7 +314,7 @@ impl Standings {
         self.last_led.lock().get(&shard).cloned()
     }
 
-    /// Asks all these nodes; forgets those that are none of the cluster's any more.
+    /// Polls `nodes`, and forgets former members.
     pub async fn ask(&self, transport: &SharedTransport, nodes: &[NodeId], now: Instant) {
         self.nodes.lock().retain(|node, _| nodes.contains(node) || *node == transport.node());
         let others = nodes.iter().filter(|node| **node != transport.node());
@@ -337,7 +338,7 @@ async fn ask(transport: &SharedTransport, node: NodeId) -> Option<Standing> {
     }
 }
 
-/// The answer to that.
+/// Encodes a status as a reply.
 pub fn answer(standing: &Standing) -> Reply {
     Reply::Forward(Forwarded::Done { count: 0, flags: STANDING, payload: standing.encode() })
 }
