@@ -1,5 +1,5 @@
-//! The node's ports. They are taken before others count on this node, which could not serve without them, and listened
-//! on once there is something to serve.
+//! The node's listeners. Ports are bound before the node joins a cluster, since it cannot serve
+//! without them, and start listening after recovery.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use crate::server::net::certificate::Certificate;
 use crate::server::tasks::derived_port::{self, Bound};
 use crate::server::tasks::listener::{bind, is_not_there, is_taken, listen};
 
-/// Callers of the HTTP port that the kernel may hold until they are accepted.
+/// Listen backlog of the HTTP port.
 const HTTP_BACKLOG: u32 = 64;
 
-/// Ports that are taken.
+/// Sockets that are bound but not yet listening.
 pub(super) struct Doors {
     plain: Vec<Socket>,
     tls: Vec<Socket>,
-    /// The certificate that clients under TLS are shown.
+    /// The TLS server certificate.
     pub(super) certificate: Option<Arc<Certificate>>,
     http: Bound,
     direct: Bound,
     sentinel: Bound,
 }
 
-/// Ports at which clients are heard.
+/// The listening sockets.
 pub(super) struct Listening {
     pub(super) plain: Vec<TcpListener>,
     pub(super) tls: Vec<TcpListener>,
     pub(super) http: Vec<TcpListener>,
     pub(super) sentinel: Vec<TcpListener>,
-    /// Where clients reach the node without TLS, and with it.
+    /// The plain and the TLS client addresses.
     pub(super) addresses: [Vec<SocketAddr>; 2],
-    /// Where the console is.
+    /// The console's addresses.
     pub(super) http_addresses: Vec<SocketAddr>,
 }
 
 impl Doors {
-    /// Takes the ports that the options name. Addresses of `--bind` that this machine does not have, and need not, are
-    /// dropped from the settings.
+    /// Binds the configured ports. Optional `--bind` addresses that this machine lacks are removed
+    /// from `settings`.
     pub(super) fn take(settings: &mut Settings) -> Result<Doors, String> {
         let (port, tls_port) = (settings.port, settings.tls.port);
         if port > 0 && port == tls_port {
@@ -74,7 +74,7 @@ impl Doors {
         self.sentinel.port()
     }
 
-    /// Has the kernel take calls from now on.
+    /// Starts listening.
     pub(super) fn listen(self, settings: &Settings) -> Result<Listening, String> {
         let backlog = settings.tcp_backlog;
         let (mut plain, addresses) = listen_all(self.plain, backlog)?;
@@ -99,8 +99,7 @@ impl Doors {
     }
 }
 
-/// Takes the addresses of `--bind`; those that this machine does not have, and need not, are dropped from
-/// the settings.
+/// Binds all `--bind` addresses. Optional ones that this machine lacks are removed from `settings`.
 fn bind_all(settings: &mut Settings, mut port: u16) -> Result<Vec<Socket>, String> {
     let by_default = settings.binds_by_default();
     let mut missing = None;

@@ -1,5 +1,5 @@
-//! The node's periodic work, beside that for each shard: it counts, closes idle connections, and learns the users that
-//! its cluster has agreed on.
+//! Node-wide periodic tasks: sampling metrics, closing idle connections and loading the committed
+//! users.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::server::{acl, rdb};
 use crate::shard::batch::Submission;
 use crate::shard::paging;
 
-/// Ticks of the house between two looks at what a start after a kill goes by: some ten seconds.
+/// Ticks between refreshes of the run markers: about ten seconds.
 const KEPT_TICKS: u64 = 100;
 
 impl Node {
-    /// Has a member of a cluster know its users; never ends.
+    /// Loads a cluster member's users. Never returns.
     pub(super) async fn learn_users(&self) {
         if let Some(peers) = &self.peers {
             peers.follow_users_by(acl::follower(&self.shared));
@@ -29,7 +29,7 @@ impl Node {
         std::future::pending().await
     }
 
-    /// Does the node's periodic work, beside that for each shard: sampling, closing idle connections.
+    /// Runs the node-wide periodic tasks. Never returns.
     pub(super) async fn keep_house(&self) {
         let mut ticks = tokio::time::interval(expiry::EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -46,7 +46,7 @@ impl Node {
             if tick % 10 == 1 {
                 self.review_paging().await;
             }
-            // Signals are heard by this thread too, so it drives the replica for nobody else.
+            // This thread also handles signals, so it must not drive the replica for other tasks.
             shared.first_replica().stand_by().await;
             acl::follow(shared);
             if shared.first_replica().leads() {
@@ -54,7 +54,7 @@ impl Node {
                     ShardClient::new(shared.shards.first(), 0, &self.stats, &mut submission);
                 self.keep_users(&mut way).await;
                 if shared.first_replica().read().store().limit_bytes() == 0 {
-                    // A new group's first leader says what all of them count by.
+                    // A new group's first leader sets the memory limit for all replicas.
                     eviction::set_limit(&mut way, self.capacity_bytes).await;
                     way.batch().take_replies(&mut Vec::new());
                 }
@@ -88,8 +88,8 @@ impl Node {
         paging::review(&replicas, memory_bytes);
     }
 
-    /// Has the users that the cluster agreed on stay what they are when its data are rolled back, and come from
-    /// this node's file where there were none yet.
+    /// Restores the current users after a data rollback, and seeds them from this node's file if
+    /// there are none yet.
     async fn keep_users(&self, way: &mut ShardClient<'_>) {
         let shared = &self.shared;
         let is_due = {
@@ -109,11 +109,11 @@ impl Node {
         acl::follow(shared);
     }
 
-    /// Says so if the cluster agreed on another memory limit than this node was started with: the
-    /// agreed one holds. False while there is nobody yet to have it from.
+    /// Warns if `--memory` differs from the cluster's committed limit, which takes precedence.
+    /// Returns false while that limit is unknown.
     fn compare_limit(&self) -> bool {
         if self.shared.shards.is_spread() {
-            // The shards' shares of the memory are computed anew all the time.
+            // Per-shard limits are recomputed continuously.
             return true;
         }
         let replica = self.shared.first_replica();

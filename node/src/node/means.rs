@@ -13,7 +13,8 @@ use crate::ops::host as machine;
 use crate::shard::recovery;
 use crate::shard::shares::Shares;
 
-/// `--memory`, or half of what there is, as far as the pool then has room beside the log.
+/// Returns `--memory`, or by default half of the available memory or storage, capped so that the
+/// pool fits beside the log.
 pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64, String> {
     let pool = recovery::pool_path(dir, ShardId::FIRST);
     if is_device(&pool) {
@@ -27,7 +28,7 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
             return Err(format!("--memory {given} bytes is too little, 16mb is the least"));
         }
         Some(given) => given,
-        // A node that has data starts with them, whatever others have taken of the medium since.
+        // A node with data must start even if the device has filled up since.
         None if there < 2 * MEMORY_MIN && !pool.exists() => {
             return Err(format!(
                 "{} has {there} bytes free, and a node needs 32 MiB: free some, or choose another --dir",
@@ -55,15 +56,15 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     Ok(chosen)
 }
 
-/// The limit that was chosen for want of `--memory`, raised to the previous limit as far as this machine has the
-/// memory. A disk that is full at a start may have room again later.
+/// Raises the default limit to the previous one, as far as memory allows: a full disk at startup
+/// may be temporary.
 pub(super) fn no_less_than_before(chosen: u64, store: &Store) -> u64 {
     let half_of_ram = machine::memory_bytes().map_or(chosen, |ram| ram / 2);
     let mapped = limit_within(store.capacity_bytes_max());
     chosen.max(store.limit_bytes().min(half_of_ram).min(mapped))
 }
 
-/// `--memory`, or what a devdax device has room for the pool of.
+/// Returns `--memory`, or by default the largest limit whose pool fits on the devdax device.
 pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u64, String> {
     let bytes = device_bytes(device).map_err(|error| error.to_string())?;
     let there = capacity_within(bytes);
@@ -94,7 +95,7 @@ pub(super) fn artifacts_bounds(settings: &Settings, medium: Medium, capacity_byt
     Bounds { hot_limit_bytes: settings.artifacts_bytes.or(left_bytes), pools_bytes }
 }
 
-/// As many clients as there may be open files, and no more than asked for.
+/// Returns `wanted`, capped by the open-file limit.
 pub(super) fn affordable_clients(wanted: u64, files_each: u64, own_files: u64) -> u64 {
     let files = machine::raise_open_files((wanted * files_each).saturating_add(own_files));
     let affordable = (files.saturating_sub(own_files) / files_each).max(1);

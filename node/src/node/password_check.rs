@@ -61,7 +61,7 @@ pub(super) fn before_serving(
     }
 }
 
-/// The evidence that a password is missing, if there is any.
+/// Returns the evidence that a password is missing, if any.
 fn missing_password(
     settings: &Settings,
     configured: &[User],

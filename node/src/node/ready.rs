@@ -1,4 +1,4 @@
-//! The line that says that a node is ready, and what it says of media.
+//! The startup ready line, and descriptions of the storage.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -10,10 +10,10 @@ use crate::ops::clock;
 use crate::ops::config::Durability;
 use crate::shard::recovery::Found;
 
-/// Stands before the console's address in the ready line, where `cairn dev` looks for it.
+/// Precedes the console's address in the ready line. `cairn dev` searches for it.
 pub const CONSOLE_AT: &str = "console at ";
 
-/// `addresses` are those without TLS, and those with it.
+/// `addresses` holds the plain and the TLS addresses.
 pub(super) fn ready_line(
     addresses: [&[SocketAddr]; 2],
     medium: &str,
@@ -43,11 +43,11 @@ pub(super) fn ready_line(
     )
 }
 
-/// Where the console is, for the ready line.
+/// Formats the console's URL for the ready line.
 pub(super) fn console_text(http: &[SocketAddr]) -> String {
     let Some(mut at) = http.first().copied() else { return String::new() };
     match at.ip() {
-        // All addresses of this machine are none to type into a browser.
+        // A wildcard address is not usable in a browser.
         ip if !ip.is_unspecified() => {}
         IpAddr::V4(_) => at.set_ip(Ipv4Addr::LOCALHOST.into()),
         IpAddr::V6(_) => at.set_ip(Ipv6Addr::LOCALHOST.into()),
@@ -55,7 +55,7 @@ pub(super) fn console_text(http: &[SocketAddr]) -> String {
     format!("; {CONSOLE_AT}http://{at}/")
 }
 
-/// The media that pool and log lie on, for the ready line.
+/// Describes the storage of pool and log for the ready line.
 pub(super) fn medium_text(medium: Medium, dax: Option<Dax>, log_medium: Medium) -> String {
     let mut text = medium.name().to_owned();
     if let Some(Dax { map_sync, instruction }) = dax {

@@ -1,5 +1,5 @@
-//! How a node begins: it takes its directory and its ports, finds its cluster, recovers the first shard, and lets
-//! clients in.
+//! Node startup: locks the directory, binds the ports, finds the cluster, recovers the first shard
+//! and accepts clients.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -55,7 +55,7 @@ use crate::shard::{pool_device, start as replicas};
 /// Descriptors the node needs beside those of its clients.
 const OWN_FILES: u64 = 128;
 
-/// A handle on the clients' side of the node, set once that side exists.
+/// A handle to the server state, set once that exists.
 type Late = Arc<OnceLock<Weak<Shared>>>;
 
 impl Node {
@@ -124,7 +124,7 @@ impl Node {
             let shared = Arc::downgrade(&shared);
             peers.report_by(Arc::new(move || http::report(&shared)));
         }
-        // It is set here alone.
+        // This is the only place that sets it.
         let _ = late.set(Arc::downgrade(&shared));
         shard_service::adopt(&shared, shared.first_replica());
         know_users(&shared, users_of_file)?;
@@ -171,11 +171,11 @@ impl Node {
     }
 }
 
-/// A directory that is this process's own, and what it may use of the machine.
+/// The locked data directory and the memory limit.
 struct Ground {
     lock: LockFile,
     capacity_bytes: u64,
-    /// `--memory` was given, not chosen here.
+    /// `--memory` was set explicitly.
     memory_given: bool,
 }
 
@@ -206,7 +206,7 @@ struct Base {
     shards: Shards,
     host: Arc<Host>,
     found: Found,
-    /// For a member that acknowledges before its medium has it.
+    /// Set on a member that acknowledges entries before syncing them.
     kept: Option<Kept>,
     stop: Arc<Stop>,
     capacity_bytes: u64,
@@ -320,7 +320,7 @@ impl Base {
             run_id,
             started,
             http: listening.http_addresses.clone(),
-            // As in Redis, one where there is no other.
+            // As in Redis, the TLS port is reported only if there is no plain one.
             port: listening.addresses.iter().flatten().next().map_or(0, SocketAddr::port),
             tls_port: settings.tls.port,
             direct_port: direct_port.unwrap_or_default(),
@@ -336,7 +336,7 @@ impl Base {
     }
 }
 
-/// The handles that the clients' side of the node gets from its other parts.
+/// The server's handles to the other parts of the node.
 struct Ends {
     artifacts: Arc<Artifacts>,
     saves: Saves,
@@ -400,14 +400,14 @@ fn share(
 /// Reads the users that the options name, if they name any.
 fn users_of_file(settings: &Settings) -> Result<Option<Vec<User>>, String> {
     let users = acl::file::configured(settings)?;
-    // A member that has run before goes by its cluster's users, and not by the file.
+    // A restarted member uses the cluster's users, not the file.
     if settings.join.is_empty() || !recovery::pool_path(&settings.dir, ShardId::FIRST).exists() {
         acl::file::refuse_empty(settings, &users)?;
     }
     Ok(settings.names_users().then_some(users))
 }
 
-/// Has the users be those that are stored, or on a lone node those of its file.
+/// Loads the stored users or, on a standalone node, those of its ACL file.
 fn know_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String> {
     acl::follow(shared);
     let (settings, is_alone) = (shared.config.get(), shared.first_replica().is_alone());
@@ -418,14 +418,14 @@ fn know_users(shared: &Shared, of_file: Option<Vec<User>>) -> Result<(), String>
     }
     password_check::before_serving(&settings, configured, &shared.acl.default_user(&settings))?;
     if is_alone {
-        // It has all that was agreed.
+        // A standalone node has applied all committed entries.
         shared.acl.set_knows(Knows::Current);
         acl::warn_if_open(shared);
     }
     Ok(())
 }
 
-/// Has a lone node's users be those of its file, before anybody is let in.
+/// Replaces a standalone node's users with those of its ACL file, before clients are accepted.
 fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
     let change = acl::replace_users(shared, users);
     if change == UserChange::default() {
@@ -445,7 +445,7 @@ fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts the thread that greets clients under TLS, if there are any.
+/// Starts the TLS handshake thread, if TLS is enabled.
 fn shake_hands(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     let Some(certificate) = shared.certificate.clone() else { return Ok(None) };
     let stats = shared.metrics.shard();
@@ -454,8 +454,8 @@ fn shake_hands(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     started.map(Some).map_err(|error| format!("cannot start the thread for TLS: {error}"))
 }
 
-/// The keeper of this node's replicas of other shards than the first. `direct` and `sentinel` say where clients
-/// reach those ports, `is_new` whether there were no data before this start; `late` is set once clients are served.
+/// Builds the shard manager. `direct` and `sentinel` are advertised addresses, `is_new` means that
+/// the node started without data, and `late` is set once clients are served.
 fn keeper(
     host: &Arc<Host>,
     shards: &Shards,

@@ -45,9 +45,9 @@ pub(super) struct Takeover {
     pub(super) record: Option<Record>,
     /// The pool was made from Redis's files during this start.
     pub(super) has_loaded: bool,
-    /// The signals, if they were heard while loading.
+    /// The signal handlers, if they were installed for the load.
     pub(super) signals: Option<Signals>,
-    /// Takes the load back unless the node comes to serve.
+    /// Rolls the load back unless the node starts serving.
     pub(super) undo: Undo,
 }
 
@@ -60,12 +60,13 @@ pub(super) struct Undo {
 }
 
 impl Undo {
-    /// The node is about to take writes.
+    /// Disarms the rollback: the node is about to accept writes.
     pub(super) fn cancel(mut self) {
         self.originals.clear();
     }
 
-    /// The files go back first: a start refuses a pool beside them, and would be empty without either.
+    /// Restores the files first: startup rejects a pool beside them, but would start empty with
+    /// neither.
     fn run(&self) -> io::Result<()> {
         for path in self.originals.iter().rev() {
             durable::rename(path, &self.dir.join(path.file_name().unwrap_or_default()))?;
@@ -133,7 +134,8 @@ fn has_pool(dir: &Path) -> bool {
     dir.join(LOG_DIR).exists() || pool.exists() && !is_device(&pool)
 }
 
-/// Completes a takeover that was interrupted after its commit point, and says so; discards any other.
+/// Completes a takeover that was interrupted after its commit point, and returns true. Discards any
+/// other.
 fn recover_staging(settings: &Settings) -> Result<bool, String> {
     let (dir, staging) = (&settings.dir, settings.dir.join(STAGING_DIR));
     if !staging.exists() {
@@ -153,14 +155,14 @@ fn recover_staging(settings: &Settings) -> Result<bool, String> {
     if is_committed && staging.join(RECORD_FILE).exists() {
         return install(&staging, dir).map(|()| true);
     }
-    // Without the record, what an interrupted removal leaves cannot pass for a complete pool.
+    // Remove the record first, so that a partly removed pool cannot look complete.
     let _ = fs::remove_file(staging.join(RECORD_FILE));
     let removed = temp_dir::remove(&staging);
     removed.map_err(|error| format!("cannot remove {}: {error}", staging.display()))?;
     Ok(false)
 }
 
-/// Returns the signals, and where Redis's files are kept now.
+/// Returns the signal handlers and the new paths of Redis's files.
 fn load_and_commit(
     settings: &Settings,
     present: &Present,
@@ -259,7 +261,7 @@ fn install(staging: &Path, dir: &Path) -> Result<(), String> {
     temp_dir::remove(staging).map_err(failed)
 }
 
-/// Refuses a pool that may be stale: Redis has run here since, or somebody has put a backup here.
+/// Rejects a pool that may be stale: Redis has run here since, or a backup was copied in.
 fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
     let unknown = present.rdb.as_deref().filter(|rdb| !record.knows(rdb, dir));
     let Some(path) = present.foreign().next().or(unknown) else { return Ok(()) };
@@ -278,7 +280,8 @@ fn check_pool_is_newest(dir: &Path, present: &Present, record: Record) -> Result
     ))
 }
 
-/// Withdraws what an orderly stop has left for Redis, since it is about to become stale.
+/// Invalidates the files that a clean shutdown left for Redis, since they are about to become
+/// stale.
 fn resume(dir: &Path, present: &Present, record: Record) -> Result<(), String> {
     if let Some(aof) = present.aof_file.as_ref().filter(|aof| is_written_by_cairn(aof)) {
         fs::remove_file(aof)

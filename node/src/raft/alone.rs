@@ -1,5 +1,6 @@
-//! A group of one: what its log keeps is agreed. There is nobody to send it to, and nobody to ask, so that
-//! openraft has no part in it. Votes and entries are those of any group: the data may become a cluster's.
+//! The single-member group of a standalone node. An entry is committed once it is durable, so
+//! openraft is bypassed. Votes and entries keep the usual format, so that the data can later seed a
+//! cluster.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -19,7 +20,7 @@ use super::runtime;
 use super::state_machine::{Agreed, Applier, stand_by};
 use super::types::RaftVote;
 
-/// Leads a group of one. What is proposed goes into the log, and once it is durable there, to the engine.
+/// The leader of a single-member group: appends proposals and applies them once durable.
 pub struct Alone {
     log: LogStore,
     group: Weak<dyn Applier>,
@@ -39,8 +40,8 @@ pub struct Alone {
 }
 
 impl Alone {
-    /// Leads a group in a term of its own, behind all that its log holds, which is applied. Within the group's
-    /// executor.
+    /// Starts a new term after the last entry of the log, which must be fully applied. Call within
+    /// the group's executor.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -54,7 +55,7 @@ impl Alone {
         let applied = group.upgrade().map(|group| group.engine().store().applied());
         let (term, index) = applied.ok_or_else(|| failed(&"it is gone"))?;
         if log.last().is_none_or(|last| last.index < index) {
-            // It goes on behind what the pool holds.
+            // The log continues after the pool's last applied entry.
             log.purge_upto(LogId::new(term, index));
         }
         let last = log.last().ok_or_else(|| failed(&"it has no log"))?;
@@ -76,9 +77,9 @@ impl Alone {
             applier: AtomicWaker::new(),
             starter: AtomicWaker::new(),
         });
-        // The task must not keep alive what would wake it.
+        // A weak reference avoids a cycle between the task and its waker.
         drop(runtime::current().spawn(apply_all(Arc::downgrade(&alone))));
-        // Each term has an entry, and by that all know it.
+        // Each term starts with a blank entry that records it.
         alone.append(Agreed::Nothing);
         poll_fn(|cx| {
             alone.starter.register(cx.waker());
@@ -92,19 +93,20 @@ impl Alone {
         Ok(alone)
     }
 
-    /// Has operations applied as soon as they are durable. One caller at a time. The caller serves clients, so it never
-    /// waits for the log's disk: the quickest one may stall.
+    /// Proposes operations, which are applied once durable. Calls must not overlap. Never waits for
+    /// the disk, because the caller serves clients and any disk can stall.
     pub fn propose(self: &Arc<Self>, operations: Summed) {
         self.append(Agreed::Operations(operations));
     }
 
-    /// Whether an entry would be agreed as soon as it is appended, and be the next to be applied.
+    /// Whether a new entry would be committed on append and be the next to apply.
     pub fn agrees_at_once(&self) -> bool {
         self.log.is_in_memory() && self.applied() == self.last()
     }
 
-    /// Appends operations, in parts, that the caller applies by itself, where it [agrees at once](Self::agrees_at_once).
-    /// None if the log does not take them; [`Alone::propose`] then says why.
+    /// Appends an entry, given in parts, that the caller applies itself. Requires
+    /// [`Self::agrees_at_once`]. Returns `None` if the append fails; [`Alone::propose`] then
+    /// reports the error.
     pub fn agree_now(&self, operations: &[&[u8]], crc: Option<u32>) -> Option<LogId> {
         let id = LogId::new(self.term, LogIndex(self.last().0 + 1));
         self.log.append_now((id, EntryKind::Normal, operations, crc)).ok()?;
@@ -130,7 +132,7 @@ impl Alone {
         self.log.append_one((id, kind, &[payload], crc), done);
         self.appended.lock().push_back((id, entry));
         if self.is_durable(id) {
-            // It was so before the applier could find it.
+            // The entry became durable before it was queued for the applier.
             self.applier.wake();
         }
     }
@@ -148,7 +150,7 @@ impl Alone {
         self.starter.wake();
     }
 
-    /// Purges the log up to `upto`, of which the pool has no more need.
+    /// Purges the log up to `upto`, which the pool no longer needs.
     pub fn purge(&self, upto: LogId) {
         self.log.purge_upto(upto);
     }
@@ -194,7 +196,7 @@ impl Alone {
     }
 }
 
-/// Applies what is durable, in order, until that fails or the group ends.
+/// Applies durable entries in order, until one fails or the group stops.
 async fn apply_all(alone: Weak<Alone>) {
     let next = || {
         poll_fn(|cx| match alone.upgrade() {
@@ -211,7 +213,7 @@ async fn apply_all(alone: Weak<Alone>) {
         };
         let Some(alone) = alone.upgrade() else { return };
         if applied.is_err() {
-            // The group has said why, and takes nothing more.
+            // The replica has reported the error and accepts no more entries.
             return alone.end();
         }
         alone.applied.store(id.index.0, Ordering::Relaxed);

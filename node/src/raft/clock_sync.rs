@@ -1,9 +1,8 @@
-//! What the members' wall clocks say of each other, so that one that is far off does not decide when
-//! keys expire: a leader's whose clock has jumped stamps, and reads, by the median of what it knows.
+//! Compares the members' wall clocks, so that one bad clock does not decide when keys expire. A
+//! leader whose clock has jumped uses the median for entry timestamps and reads.
 //!
-//! A peer's clock is noted as what it was at a moment of this node's steady clock, and goes on from
-//! there: it is known for as long as the peer is away, and a jump of this node's own wall clock moves
-//! nothing but that.
+//! A peer's clock is stored as an offset from the local monotonic clock. It stays usable while the
+//! peer is down, and is unaffected by jumps of the local wall clock.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -12,19 +11,18 @@ use parking_lot::Mutex;
 
 use super::runtime::Instant;
 
-/// By how much a clock may differ from the median and still be believed.
+/// Maximum distance from the median at which the local clock is trusted.
 const FAR_MS: u64 = 1000;
-/// Nothing is agreed on.
+/// Sentinel for no group time yet.
 const UNKNOWN: i64 = i64::MIN;
-/// Members whose clocks are remembered at most: more than a group has.
+/// Maximum number of tracked clocks; more than a group has members.
 const PEERS_MAX: usize = 64;
 
-/// The clocks of a group's members. Each is kept as its difference to this node's steady clock, in
-/// milliseconds.
+/// The members' wall clocks, as offsets from the local monotonic clock in milliseconds.
 #[derive(Debug)]
 pub struct ClockSync {
     peers: Mutex<Vec<(NodeId, i64)>>,
-    /// What was agreed on last: by the leader, or here by the median.
+    /// Offset of the group time: received from the leader, or the local median.
     agreed: AtomicI64,
 }
 
@@ -35,7 +33,8 @@ impl Default for ClockSync {
 }
 
 impl ClockSync {
-    /// As the leader: at `now` the wall clock of `peer` said `peer_ms`, and this node's own `own_ms`.
+    /// On the leader: records that at `now`, `peer`'s wall clock read `peer_ms` and the local one
+    /// `own_ms`.
     pub fn hear(&self, peer: NodeId, peer_ms: u64, own_ms: u64, now: Instant) {
         let mut peers = self.peers.lock();
         let heard = difference(peer_ms, now);
@@ -53,12 +52,12 @@ impl ClockSync {
         self.agreed.store(median(&mut all, last), Ordering::Relaxed);
     }
 
-    /// As a follower: at `now` the leader goes by `agreed_ms`. Whoever leads next begins with that.
+    /// On a follower: adopts the leader's time, which this node starts from if it is elected.
     pub fn follow(&self, agreed_ms: u64, now: Instant) {
         self.agreed.store(difference(agreed_ms, now), Ordering::Relaxed);
     }
 
-    /// The time to go by at `now`, when this node's own wall clock says `own_ms`.
+    /// Returns the group time at `now`, given the local wall time `own_ms`.
     #[inline]
     pub fn agreed_ms(&self, own_ms: u64, now: impl FnOnce() -> Instant) -> u64 {
         let agreed = self.agreed.load(Ordering::Relaxed);
@@ -78,8 +77,8 @@ fn difference(wall_ms: u64, now: Instant) -> i64 {
     i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(steady_ms(now))
 }
 
-/// The middle one; of two in the middle that which is nearer to what was agreed on `last`, for two
-/// clocks do not say which of them is off.
+/// Returns the median. Of two middle values, picks the one nearer to `last`, since two clocks
+/// cannot show which is wrong.
 fn median(all: &mut [i64], last: i64) -> i64 {
     all.sort_unstable();
     let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
@@ -105,7 +104,7 @@ mod tests {
             assert_eq!(clocks.agreed_ms(own_ms, || at(50)), own_ms, "nobody else is known");
             clocks.hear(NodeId(2), WALL_MS, WALL_MS, at(50));
             clocks.hear(NodeId(3), WALL_MS + 20, WALL_MS, at(50));
-            // The jump comes at once after that, and before anything is heard again.
+            // The local clock jumps before the next sample.
             let agreed_ms = clocks.agreed_ms(own_ms + 70, || at(120));
             assert!(agreed_ms.abs_diff(WALL_MS + 70) <= 20, "{agreed_ms}");
             clocks.hear(NodeId(2), WALL_MS + 100, own_ms + 100, at(150));

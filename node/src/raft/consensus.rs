@@ -1,4 +1,4 @@
-//! openraft's one face: what a replica asks of it, and what it says of itself.
+//! A replica's interface to openraft: commands and status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::IntoFuture;
@@ -28,42 +28,41 @@ use super::types::{Batch, Membership, Metrics, RaftLogId, TypeConfig, lasting_vo
 
 pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Between heartbeats.
+/// Heartbeat interval.
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
-/// For so long at least a member that has heard from its leader gives nobody else its vote, however
-/// near the others are.
+/// Minimum time after hearing from its leader during which a member grants no vote, regardless of
+/// the round-trip time.
 const FAITHFUL_MS: u64 = 310;
-/// From the sending of what a majority has answered: for so long no other leader is elected, with a
-/// fifth of it taken off for clocks that run at different speeds.
+/// Lease duration, counted from the send time of a message that a majority acknowledged. A fifth is
+/// deducted for clock drift.
 pub const LEASE: Duration = Duration::from_millis(FAITHFUL_MS * 4 / 5);
-/// For so long after its start a member gives no vote.
+/// How long a member grants no vote after it starts.
 pub const ABSTAIN: Duration = Duration::from_millis(FAITHFUL_MS * 6 / 5);
-/// Commits that wait while an entry is applied for long: when there is no place for more, openraft
-/// stands still, and with it the answers to heartbeats. They are small, and take no place before.
+/// Capacity of the apply queue. If it fills during a slow apply, openraft stalls and stops
+/// answering heartbeats. Items are small and not preallocated.
 const APPLIES_QUEUED: u64 = 1 << 20;
 const SNAPSHOT_MS: u64 = 24 * 3600 * 1000;
-/// How long a member that is taken out has to hear of it.
+/// How long to wait for a removed member to learn of its removal.
 const HEAR_WITHIN: Duration = Duration::from_millis(500);
 
 fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
     let (election_timeout_min, election_timeout_max) = timeouts.election_ms();
     let config = Config {
         cluster_name: "cairn".to_owned(),
-        // Those are sent without openraft's doing: to it this is the time within which they are to be
-        // answered.
+        // Heartbeats are triggered externally, so openraft uses this only as their timeout.
         heartbeat_interval: timeouts.heartbeat_limit_ms(),
         enable_heartbeat: false,
         election_timeout_min,
         election_timeout_max,
-        // The committed epoch is the snapshot: there is nothing to build, and whoever commits says
-        // when there is a new one.
+        // The checkpoint is the snapshot: there is nothing to build, and the checkpointer announces
+        // new ones.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
-        // Each run of a leader has a term of its own.
+        // A restarted leader must win a new term.
         enable_leader_restore: Some(false),
-        // Who was cut off comes back without unseating the leader.
+        // A partitioned member rejoins without deposing the leader.
         enable_pre_vote: Some(true),
-        // A snapshot is as long as it is; its pieces have deadlines of their own.
+        // Snapshots can be any size; each chunk has its own timeout.
         install_snapshot_timeout: SNAPSHOT_MS,
         state_machine_channel_size: Some(APPLIES_QUEUED),
         ..Config::default()
@@ -72,7 +71,7 @@ fn config(timeouts: Timeouts) -> Result<Arc<Config>, String> {
     Ok(Arc::new(config))
 }
 
-/// A group's openraft. Whatever is async here is to be awaited inside the group's executor.
+/// A group's openraft instance. Async methods must be awaited within the group's executor.
 #[derive(Clone)]
 pub struct Consensus {
     raft: Raft,
@@ -80,7 +79,7 @@ pub struct Consensus {
     steady: Arc<Steady>,
 }
 
-/// Who leads, who agrees, and how far each has come: what openraft said of itself last.
+/// openraft's latest metrics: leadership, membership and replication progress.
 pub struct Look<'a>(Ref<'a, RaftMetrics<TypeConfig>>);
 
 impl Look<'_> {
@@ -94,7 +93,7 @@ impl Look<'_> {
         self.0.state.is_leader()
     }
 
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.0.current_leader
     }
@@ -109,7 +108,7 @@ impl Look<'_> {
         self.0.last_log_index.map(LogIndex)
     }
 
-    /// The last entry that it knows to be agreed.
+    /// The commit index known locally.
     pub fn committed(&self) -> Option<LogIndex> {
         self.0.local_committed.map(index)
     }
@@ -124,7 +123,7 @@ impl Look<'_> {
         self.0.purged.map(index)
     }
 
-    /// The place in the log, plus one, of the membership that counts; 0 for none.
+    /// Log index of the effective membership, plus one; 0 if there is none.
     pub fn members_from(&self) -> u64 {
         self.0.membership_config.log_id().map_or(0, |id| id.index + 1)
     }
@@ -133,7 +132,7 @@ impl Look<'_> {
         self.0.membership_config.membership()
     }
 
-    /// Who is in the group, each with its address.
+    /// The members and their addresses.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.membership().nodes().map(|(node, at)| (*node, at.addr.as_str()))
     }
@@ -143,7 +142,7 @@ impl Look<'_> {
         self.membership().get_node(&node).is_some()
     }
 
-    /// Whose votes count, be it only before or after a change that is under way.
+    /// The voters of either configuration during joint consensus.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.membership().voter_ids().collect()
     }
@@ -153,22 +152,23 @@ impl Look<'_> {
         self.membership().voter_ids().eq([self.0.id])
     }
 
-    /// Whose votes count before and after it.
+    /// The voters common to both configurations during joint consensus.
     pub fn lasting_voters(&self) -> BTreeSet<NodeId> {
         lasting_voters(self.membership())
     }
 
-    /// The voters once that change is over.
+    /// The voters after any pending membership change.
     pub fn final_voters(&self) -> Vec<NodeId> {
         self.membership().get_joint_config().last().into_iter().flatten().copied().collect()
     }
 
-    /// Whether `node` votes once that change is over.
+    /// Whether `node` votes after any pending membership change.
     pub fn will_vote(&self, node: NodeId) -> bool {
         self.membership().get_joint_config().last().is_some_and(|last| last.contains(&node))
     }
 
-    /// Whether a change of voters is agreed on half way: two majorities are needed until its end.
+    /// Whether this node leads with a committed joint configuration, which needs two majorities
+    /// until it is left.
     pub fn has_half_a_change(&self) -> bool {
         let members = &self.0.membership_config;
         self.leads()
@@ -176,12 +176,12 @@ impl Look<'_> {
             && *members.log_id() <= self.0.local_committed
     }
 
-    /// When it sent, as the leader, the newest of what a majority has answered.
+    /// On the leader: send time of the latest message acknowledged by a majority.
     pub fn acked(&self) -> Option<Instant> {
         self.0.last_quorum_acked.map(|at| at.into_inner())
     }
 
-    /// When it sent, as the leader, the newest of what `node` has answered.
+    /// On the leader: send time of the latest message acknowledged by `node`.
     pub fn acked_by(&self, node: NodeId) -> Option<Instant> {
         self.0.heartbeat.as_ref()?.get(&node).copied()?.map(|at| at.into_inner())
     }
@@ -197,10 +197,10 @@ fn index(id: RaftLogId) -> LogIndex {
 }
 
 impl Consensus {
-    /// Starts openraft over a group's log and engine.
+    /// Starts openraft on a group's log and engine.
     ///
     /// # Errors
-    /// What lies there cannot be read.
+    /// The stored state cannot be read.
     pub async fn start(
         id: NodeId,
         timeouts: Timeouts,
@@ -213,18 +213,18 @@ impl Consensus {
         let raft = raft.map_err(|error| format!("the group cannot start: {error}"))?;
         let metrics = raft.metrics();
         let known = Arc::clone(&steady);
-        // No entry is ahead yet, and an end of openraft is noticed elsewhere.
+        // No entry is ahead of openraft yet. A shutdown of openraft is detected elsewhere.
         let _ =
             raft.with_raft_state(move |it| known.note_vote(messages::to_vote(it.vote_ref()))).await;
         Ok(Consensus { raft, metrics, steady })
     }
 
-    /// What it said of itself last. While that is held it cannot say more.
+    /// Returns the latest metrics. Holding the result blocks their updates.
     pub fn look(&self) -> Look<'_> {
         Look(self.metrics.borrow_watched())
     }
 
-    /// Why it has ended, if it has: it does so over any error of the log or the pool.
+    /// Returns why openraft has stopped, if it has. Any log or pool error stops it.
     pub fn end(&self) -> Option<String> {
         match &self.metrics.borrow_watched().running_state {
             Err(why) => Some(why.to_string()),
@@ -235,7 +235,8 @@ impl Consensus {
         }
     }
 
-    /// Begins a group with its first members. Every one of them may do so: it is the same entry.
+    /// Initializes a group with its founding members. Each of them may call this, since the entry
+    /// is identical.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -246,19 +247,19 @@ impl Consensus {
         begun.map_err(|error| format!("the group cannot begin: {error}"))
     }
 
-    /// Whether `node` is the only voter, and whether it is the only member, by all that its log holds.
+    /// Returns whether `node` is the only voter, and the only member, in the effective membership.
     pub async fn is_by_itself(&self, node: NodeId) -> [bool; 2] {
         let is_so = self.raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
             let members = membership.nodes().map(|(id, _)| *id);
             [membership.voter_ids().eq([node]), members.eq([node])]
         });
-        // One that has ended votes no more; that is noticed elsewhere.
+        // A stopped openraft no longer votes; the stop is detected elsewhere.
         is_so.await.unwrap_or_default()
     }
 
-    /// Proposes operations, under a number by which `proposer` is told if they will not be applied here.
-    /// A leader of another term than `term` refuses them.
+    /// Proposes operations. `proposer` is notified with `number` if they will not be applied here.
+    /// They are rejected unless this node leads in `term`.
     pub fn propose(
         &self,
         operations: Summed,
@@ -268,21 +269,20 @@ impl Consensus {
     ) {
         let responder = ProposalResponder::new(proposer, number);
         let write = self.raft.write(Batch(operations)).responder(responder).with_leader(term.0);
-        // What finds no room in the channel is given up as it is dropped, like all that has no other
-        // end.
+        // If the channel is full, dropping the responder reports the failure.
         let _ = write.into_future().now_or_never();
     }
 
-    /// The pool's committed epoch has moved on, and the log may be purged behind it.
+    /// Tells openraft of a new checkpoint, so that it can purge the log.
     pub fn note_committed(&self) {
-        // The channel is wider than anything that goes through it; the next commit asks again.
+        // The channel should never be full, and the next checkpoint retries anyway.
         let _ = self.raft.trigger().snapshot().now_or_never();
     }
 
-    /// Answers what another member asks of shard `own`.
+    /// Handles another member's Raft request for shard `own`.
     ///
     /// # Errors
-    /// A refusal: no message for a group, or openraft has stopped.
+    /// The request is not a Raft message, or openraft has stopped.
     pub async fn answer(&self, own: ShardId, request: Request) -> Result<Reply, Refused> {
         let (_held, untold) = match request {
             Request::Append(_) | Request::Heartbeat(_) => self.steady.hold(),
@@ -302,7 +302,7 @@ impl Consensus {
     /// Logs an append [without openraft](steady); false if it must be [answered](Self::answer). The caller then runs
     /// the executor's ready tasks.
     pub fn accept(&self, executor: &Arc<Executor>, append: &m::AppendEntries) -> bool {
-        // The only voter elects itself without any message that would pause this.
+        // A sole voter elects itself without any message that would pause the fast path.
         if self.look().votes_alone() {
             return false;
         }
@@ -322,7 +322,7 @@ impl Consensus {
         true
     }
 
-    /// Gives openraft entries that are in the log. It cannot refuse them, unless it has ended.
+    /// Passes already logged entries to openraft, which cannot reject them unless it has stopped.
     async fn tell(&self, untold: m::AppendEntries) -> Result<m::AppendReply, Refused> {
         let reply = network::append_entries(&self.raft, untold).await;
         if !matches!(reply, Ok(m::AppendReply::Success)) {
@@ -334,11 +334,11 @@ impl Consensus {
         reply
     }
 
-    /// Puts a peer's pool, sent by the leader that `vote` names, in the place of this node's; the vote
-    /// that this node has then, or why it was not done.
+    /// Replaces the local pool with a snapshot from the leader in `vote`. Returns this node's
+    /// resulting vote.
     ///
     /// # Errors
-    /// The pool names members that this build cannot read, or could not be installed.
+    /// The snapshot's membership is unreadable by this build, or it could not be installed.
     pub async fn install(&self, imported: Imported, vote: m::Vote) -> Result<m::Vote, String> {
         let meta = meta_of(imported.head())
             .ok_or("the pool that came has members that this build cannot read")?;
@@ -348,24 +348,24 @@ impl Consensus {
         let installed = self.raft.install_full_snapshot(asked, snapshot).await;
         let reply = installed.map_err(|_| "the pool that came could not be installed")?;
         if reply.vote > asked {
-            // openraft answers so, and does nothing: whoever took this for an installed pool would
-            // send what follows it for ever.
+            // openraft ignored the snapshot. A sender that took this for success would resend the
+            // following entries forever.
             return Err("another leader was heard of while the pool was checked".to_owned());
         }
         Ok(messages::to_vote(&reply.vote))
     }
 
-    /// Whether it proves by a round to its peers that it leads, and has applied what was agreed before.
+    /// Confirms leadership with a quorum and waits until the commit index is applied (ReadIndex).
     pub async fn proves_to_lead(&self) -> bool {
         self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
     }
 
-    /// Has the members hear from this node, if it leads; false once openraft has stopped.
+    /// Sends heartbeats if this node leads. Returns false once openraft has stopped.
     pub async fn beat(&self) -> bool {
         self.raft.trigger().heartbeat().await.is_ok()
     }
 
-    /// Whether it campaigns when it hears of no leader.
+    /// Enables or disables elections on timeout.
     pub fn may_campaign(&self, may: bool) {
         self.raft.runtime_config().elect(may);
     }
@@ -373,42 +373,42 @@ impl Consensus {
     /// Campaigns at once.
     pub async fn campaign(&self) {
         let _paused = self.steady.pause().await;
-        // It fails only where openraft has ended, which is noticed elsewhere.
+        // Fails only if openraft has stopped, which is detected elsewhere.
         let _ = self.raft.trigger().elect(true).await;
     }
 
-    /// Asks `next` to lead; false where that could not be asked.
+    /// Starts a leadership transfer to `next`. Returns false if it could not be requested.
     pub async fn hand_to(&self, next: NodeId) -> bool {
         self.raft.trigger().transfer_leader(next).await.is_ok()
     }
 
-    /// Ends it, and with it what it holds of the log.
+    /// Shuts openraft down, releasing its log handles.
     pub async fn stop(&self) {
-        // It fails only where it has ended already.
+        // Fails only if it has already stopped.
         let _ = self.raft.shutdown().await;
         self.steady.end();
     }
 
-    /// Takes `node` in as a learner; it has nothing of the log yet when this is agreed.
+    /// Adds `node` as a learner, without waiting for it to catch up.
     ///
     /// # Errors
-    /// This node does not lead, or another change is under way.
+    /// This node does not lead, or another change is in progress.
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), String> {
         let added = self.raft.add_learner(node, BasicNode::new(address), false).await;
         added.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Makes voters of learners, in the place of `gone`.
+    /// Promotes learners to voters and removes `gone`.
     ///
     /// # Errors
-    /// This node does not lead, or another change is under way.
+    /// This node does not lead, or another change is in progress.
     pub async fn let_vote(&self, nodes: &[NodeId], gone: &BTreeSet<NodeId>) -> Result<(), String> {
         let mut voters = self.look().voters();
         voters.retain(|voter| !gone.contains(voter));
         voters.extend(nodes);
         let changed = self.raft.change_membership(voters, false).await;
         changed.map_err(|error| error.to_string())?;
-        // A member that never came to vote stays a learner until it is named.
+        // Learners in `gone` must be removed explicitly.
         for node in gone {
             if self.look().has_member(*node) {
                 self.remove(*node).await?;
@@ -417,11 +417,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// Takes `node` out, voter or learner. A voter only listens at first, so that it hears of it; not so
-    /// one that takes itself out, who leads no longer once it does not vote.
+    /// Removes a voter or learner. A voter is first demoted to learner, so that it learns of its
+    /// removal. A leader that removes itself skips that step, since it stops leading once it loses
+    /// its vote.
     ///
     /// # Errors
-    /// This node does not lead, or no majority agreed.
+    /// This node does not lead, or the change was not committed.
     pub async fn remove(&self, node: NodeId) -> Result<(), String> {
         let (own, mut voters) = {
             let look = self.look();
@@ -440,21 +441,21 @@ impl Consensus {
         changed.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Waits a moment until `node` has the entry `upto`, if it is there at all.
+    /// Waits briefly until `node` has replicated the entry `upto`.
     async fn wait_to_hear(&self, node: NodeId, upto: u64) {
         let has_it = |metrics: &RaftMetrics<TypeConfig>| {
             let matched = metrics.replication.as_ref().and_then(|at| at.get(&node));
             matched.is_none_or(|at| at.as_ref().is_some_and(|id| id.index >= upto))
         };
-        // A far member has the time of two answers.
+        // Allow a distant member two heartbeat timeouts.
         let answer = Duration::from_millis(self.raft.config().heartbeat_interval);
         let within = HEAR_WITHIN.max(answer * 2);
-        // Who does not hear of it in time is taken out all the same.
+        // The member is removed even if this times out.
         let _ =
             self.raft.wait(Some(within)).metrics(has_it, "a member has heard that it is out").await;
     }
 
-    /// Has those alone vote who do so by the newest of several agreed sets of voters.
+    /// Leaves joint consensus by committing the new configuration.
     ///
     /// # Errors
     /// This node does not lead.
@@ -464,11 +465,10 @@ impl Consensus {
         changed.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Has the group agree on where these members are reached from now on. Who is no member any more
-    /// does not become one by that.
+    /// Commits new addresses for these members. Never re-adds a removed member.
     ///
     /// # Errors
-    /// Why it did not: it may be tried again.
+    /// The change failed and may be retried.
     pub async fn readdress(&self, moved: Vec<(NodeId, String)>) -> Result<(), String> {
         let known = self.metrics.borrow_watched().membership_config.clone();
         let is_known = |node: &NodeId| known.membership().get_node(node).is_some();
@@ -482,8 +482,8 @@ impl Consensus {
     }
 }
 
-/// How long it is until the groups of a node have their followers hear from them next: all at the same
-/// moments, so that one message does for all.
+/// Returns the time until the next heartbeat. All groups of a node are aligned, so that one message
+/// serves them all.
 pub fn until_next_beat(now: Instant) -> Duration {
     let every = HEARTBEAT.as_nanos() as u64;
     Duration::from_nanos(every - now.nanos() % every)

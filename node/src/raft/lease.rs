@@ -1,5 +1,4 @@
-//! Who leads, and until when its leader may answer reads by itself: what every read looks at, kept
-//! where that costs a load or two.
+//! Leadership and the leader's read lease, cached in atomics because every read checks them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,38 +8,39 @@ use parking_lot::Mutex;
 
 use super::runtime::Instant;
 
-/// Who has heard nothing for so long was cut off, or has not followed.
+/// A follower that has heard nothing for this long is partitioned or has stalled.
 const SILENT: Duration = Duration::from_secs(1);
-/// For so long after that a leader's word may be an old one, which was on its way when the member stood still.
+/// For this long after a silence, the leader's messages may be old ones that queued up during it.
 const OLD_WORDS: Duration = Duration::from_millis(300);
-/// The wait for one word counts as so much of that at most: a member that gets no processor reads old words slowly.
+/// Maximum that one gap between messages counts towards that window: a CPU-starved member reads its
+/// backlog slowly.
 const WORD_GAP_MAX: Duration = Duration::from_millis(100);
 
-/// A leader's right to answer reads by itself, of one term.
+/// A leader's right to serve reads locally, valid for one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     term: u64,
 }
 
-/// What a follower heard from its leader.
+/// A follower's record of its leader's messages.
 #[derive(Debug, Default)]
 struct Told {
-    /// When last.
+    /// Time of the last message.
     last: Option<Instant>,
-    /// When it had applied all that the leader had told it to be agreed by then.
+    /// Time of the latest message whose commit index is known to be applied.
     fresh: Option<Instant>,
-    /// Up to where a leader had all agreed that there was before it led.
+    /// A commit index that covers all entries of earlier terms.
     whole: Option<u64>,
-    /// What was agreed at a later moment, which it may not have applied yet.
+    /// Time and commit index of a later message, possibly not applied yet.
     next: Option<(Instant, u64)>,
-    /// The most that was said to be agreed. A message that was held up on its way says less.
+    /// The highest commit index received. A delayed message carries a lower one.
     agreed_max: u64,
-    /// Since when it has not been silent for long.
+    /// When contact resumed after the last long silence.
     back: Option<Instant>,
 }
 
 impl Told {
-    /// At `now` the leader said that all up to `agreed` is; applied is all up to `applied`.
+    /// Records the leader's commit index `agreed` at `now`, with the local index `applied`.
     fn note(&mut self, now: Instant, agreed: u64, applied: u64) {
         self.apply(applied);
         let heard = self.last.replace(now).filter(|last| now - *last <= SILENT);
@@ -63,48 +63,48 @@ impl Told {
     }
 }
 
-/// The last look at a group's openraft.
+/// A cached view of a group's leadership.
 #[derive(Debug, Default)]
 pub struct LeaderView {
     alone: AtomicBool,
     /// No lease is used.
     without_lease: AtomicBool,
     leads: AtomicBool,
-    /// Nanoseconds of the executor's clock since when it does; 0: it does not.
+    /// When this node became leader, in executor nanoseconds; 0 if it does not lead.
     leads_since: AtomicU64,
-    /// Nothing that this node has answered before, nor an earlier run of it, is newer than what it has.
+    /// The local state is at least as new as any reply of this node, including before a restart.
     caught_up: AtomicBool,
     /// 0: not known.
     leader: AtomicU64,
     term: AtomicU64,
     /// Nanoseconds of the executor's clock; 0: there is no lease.
     lease_until: AtomicU64,
-    /// What this node heard from the leader that it follows.
+    /// Contact with the current leader.
     told: Mutex<Told>,
-    /// Nanoseconds of the executor's clock since when nobody leads; 0: somebody does.
+    /// When the group lost its leader, in executor nanoseconds; 0 if it has one.
     unled_since: AtomicU64,
-    /// The term in which leadership was handed over, or is being: it has no lease any more.
+    /// The term in which a leadership transfer started. That term has no lease any more.
     handed_over: Mutex<Option<u64>>,
 }
 
 impl LeaderView {
-    /// There is nobody else, and never will be under this view.
+    /// Marks this node as the permanent leader of a standalone group.
     pub fn lead_for_ever(&self) {
         self.alone.store(true, Ordering::Release);
         self.leads.store(true, Ordering::Release);
     }
 
-    /// Whether leases may be used. To be said before the first [`LeaderView::note`].
+    /// Enables or disables leases. Call before the first [`LeaderView::note`].
     pub fn allow_lease(&self, allowed: bool) {
         self.without_lease.store(!allowed, Ordering::Release);
     }
 
-    /// Takes note of who leads which term, and of this node's lease.
+    /// Records the leader, the term and this node's lease expiry.
     pub fn note(&self, leads: bool, leader: Option<NodeId>, term: u64, until: Option<Instant>) {
         let handed_over = self.handed_over.lock();
         let allowed = *handed_over != Some(term) && !self.without_lease.load(Ordering::Acquire);
         let until = until.filter(|_| allowed);
-        // The lease goes before its term does, and comes after it.
+        // Clear the old lease before changing the term, and set the new one afterwards.
         if self.term.load(Ordering::Relaxed) != term || until.is_none() {
             self.lease_until.store(0, Ordering::SeqCst);
         }
@@ -114,14 +114,14 @@ impl LeaderView {
         self.leads.store(leads, Ordering::Release);
     }
 
-    /// Gives up this term's lease for good.
+    /// Revokes the lease for the rest of this term.
     pub fn hand_over(&self) {
         let mut handed_over = self.handed_over.lock();
         *handed_over = Some(self.term.load(Ordering::SeqCst));
         self.lease_until.store(0, Ordering::SeqCst);
     }
 
-    /// Whether there is nobody else.
+    /// Whether the group is standalone.
     #[inline]
     pub fn is_alone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
@@ -133,19 +133,19 @@ impl LeaderView {
         self.leads.load(Ordering::Acquire)
     }
 
-    /// The term it was in at that look.
+    /// The term at the last update.
     pub fn term(&self) -> Term {
         Term(self.term.load(Ordering::SeqCst))
     }
 
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         Some(NodeId(self.leader.load(Ordering::Acquire))).filter(|leader| leader.0 != 0)
     }
 
-    /// Takes note that the leader was heard at `now`, which says that all up to `agreed` is agreed, and
-    /// whether that `is_whole`: something of its own term is, and with it all that ever was; applied is
-    /// all up to `applied`.
+    /// Records a message from the leader with commit index `agreed`. `is_whole` means that this
+    /// index is in the leader's own term, and so covers all earlier commits. `applied` is the local
+    /// applied index.
     pub fn hear(&self, now: Instant, agreed: u64, is_whole: bool, applied: u64) {
         let mut told = self.told.lock();
         told.note(now, agreed, applied);
@@ -157,12 +157,13 @@ impl LeaderView {
         }
     }
 
-    /// Takes note that this node has applied all that was ever agreed before some moment of this run.
+    /// Records that this node has applied all entries committed before some point since its start.
     pub fn note_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
 
-    /// Whether it has. Until then what it has may be older than what it answered before it was started.
+    /// Whether this node has caught up since its start. Until then its state may be older than
+    /// replies it sent before the restart.
     #[inline]
     pub fn has_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
@@ -174,7 +175,7 @@ impl LeaderView {
         (since != 0).then(|| now - Instant::from_nanos(since))
     }
 
-    /// Takes note that it leads at `now`, or does not.
+    /// Records whether this node leads at `now`.
     pub fn note_leading(&self, leads: bool, now: impl FnOnce() -> Instant) {
         match (leads, self.leads_since.load(Ordering::Relaxed)) {
             (true, 0) => self.leads_since.store(now().nanos(), Ordering::Relaxed),
@@ -188,15 +189,15 @@ impl LeaderView {
         self.told.lock().last.map(|at| now - at)
     }
 
-    /// How long ago the leader was heard, and how old at most what is applied is, which is all up to
-    /// `applied`. None: it was never heard, or never all applied.
+    /// Returns the time since the leader's last message, and the maximum staleness of the state at
+    /// `applied`. They are `None` if the leader was never heard, or the follower never caught up.
     pub fn silence(&self, now: Instant, applied: u64) -> (Option<Duration>, Option<Duration>) {
         let mut told = self.told.lock();
         told.apply(applied);
         (told.last.map(|at| now - at), told.fresh.map(|at| now - at))
     }
 
-    /// Whether what is applied here, all up to `applied`, was all that is agreed a moment ago.
+    /// Whether the state at `applied` recently matched the leader's commit index.
     pub fn is_in_step(&self, now: Instant, applied: u64) -> bool {
         let mut told = self.told.lock();
         told.apply(applied);
@@ -204,7 +205,7 @@ impl LeaderView {
         now - fresh <= SILENT && fresh >= back + OLD_WORDS
     }
 
-    /// Takes note of whether anybody leads at `now`, with a majority behind it.
+    /// Records whether the group has a leader with a quorum at `now`.
     pub fn note_led(&self, is_led: bool, now: Instant) {
         let since = self.unled_since.load(Ordering::Relaxed);
         let since = match (is_led, since) {
@@ -215,7 +216,7 @@ impl LeaderView {
         self.unled_since.store(since, Ordering::Relaxed);
     }
 
-    /// For how long nobody has led.
+    /// Returns how long the group has had no leader.
     pub fn unled_for(&self, now: Instant) -> Duration {
         match self.unled_since.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -237,7 +238,7 @@ impl LeaderView {
         }
         let term = self.term.load(Ordering::SeqCst);
         let until = self.lease_until.load(Ordering::SeqCst);
-        // The term again: a lease of another one may have come between the two loads.
+        // Recheck the term: another term's lease may have been stored between the two loads.
         let holds = until != 0 && now().nanos() < until && self.term.load(Ordering::SeqCst) == term;
         holds.then_some(Lease { term })
     }

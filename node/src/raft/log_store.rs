@@ -30,26 +30,28 @@ use crate::raft::types;
 /// How many payload bytes one read for a follower takes: enough to keep the network busy, little
 /// enough to let heartbeats through.
 const READ_BYTES: usize = 1 << 20;
-/// The same for one that is far behind. It catches up only if a round trip brings it more than the others.
+/// The read size for a lagging follower, which catches up only if it gets more per round trip than
+/// the others.
 const CATCH_UP_BYTES: usize = 5 << 20;
-/// It gets that much only if it has taken the entries before within this time. On a slow link they would time out.
+/// The larger size applies only if the follower took the previous entries within this time. On a
+/// slow link they would time out.
 const CATCH_UP_WITHIN: Duration = Duration::from_millis(100);
 
 const UNREADABLE: &str = "log entries could not be read";
 const NOT_PURGED: &str = "the log could not be purged";
 
-/// Told what the log could not do, and why: openraft ends itself over each such error.
+/// Called with the failed log operation and its error. Any such error stops openraft.
 pub type OnError = Arc<dyn Fn(&str, &LogError) + Send + Sync>;
 
-/// An entry of a group of one, with its payload in parts, and their checksum if that is known.
+/// An entry of a standalone node: id, kind, payload parts and their checksum, if known.
 type OwnEntry<'p> = (log::LogId, EntryKind, &'p [&'p [u8]], Option<u32>);
 
-/// One shard's part of the log. Clones are the same part, and are its readers.
+/// One shard's part of the log. Clones share it and serve as readers.
 #[derive(Clone)]
 pub struct LogStore {
     log: Arc<Log>,
     shard: ShardId,
-    /// Cast with every vote, so that a member can tell that its machine has started anew since.
+    /// Stored with every vote, so that a member can detect a reboot.
     boot_id: [u8; 16],
     recent: Arc<Mutex<Recent>>,
     on_error: OnError,
@@ -59,19 +61,18 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// The part of `shard`. `boot_id` is this boot of the machine, or zeros.
+    /// Creates the store for `shard`. `boot_id` is the machine's boot id, or zeros.
     pub fn new(log: Arc<Log>, shard: ShardId, boot_id: [u8; 16], on_error: OnError) -> LogStore {
         let steady = Arc::new(Steady::new(Arc::clone(&log), shard));
         LogStore { log, shard, boot_id, recent: Arc::default(), on_error, steady, last_read: None }
     }
 
-    /// The entries that it has ahead of openraft.
+    /// Returns the fast path's state: the entries logged ahead of openraft.
     pub(crate) fn steady(&self) -> Arc<Steady> {
         Arc::clone(&self.steady)
     }
 
-    /// The part of `range` that the log holds: what was purged, and what is still to come, is no
-    /// error to openraft at either end of it.
+    /// Clamps `range` to the entries in the log. openraft allows it to exceed them at either end.
     fn held(&self, range: &impl RangeBounds<u64>) -> Range<LogIndex> {
         let state = self.log.shard(self.shard);
         let (Some(first), Some(last)) = (state.first, state.last) else {
@@ -97,7 +98,7 @@ impl LogStore {
         self.log.read(self.shard, range, max_bytes)
     }
 
-    /// What came of something that openraft asked for, told if it is an error.
+    /// Reports an error to `on_error` and converts the result for openraft.
     fn told<T>(&self, what: &str, outcome: log::Result<T>) -> io::Result<T> {
         outcome.map_err(|error| {
             (self.on_error)(what, &error);
@@ -109,7 +110,7 @@ impl LogStore {
         [log::Entry { shard: self.shard, term: id.term, index: id.index, kind, payload, crc }]
     }
 
-    /// Appends an entry that no other member is sent; `done` is told whether it is durable.
+    /// Appends an unreplicated entry, and calls `done` with whether it became durable.
     pub(super) fn append_one(&self, entry: OwnEntry<'_>, done: impl FnOnce(bool) + Send + 'static) {
         let (on_error, index, entry) =
             (Arc::clone(&self.on_error), entry.0.index, self.entry(entry));
@@ -135,12 +136,12 @@ impl LogStore {
         self.log.is_immediate() && !self.log.is_lazy()
     }
 
-    /// Appends to such a log. Only the caller is told of an error.
+    /// Appends to an in-memory log, without calling `on_error`.
     pub(super) fn append_now(&self, entry: OwnEntry<'_>) -> log::Result<()> {
         self.log.append_now(&self.entry(entry))
     }
 
-    /// Purges the log up to there.
+    /// Purges the log up to `upto`.
     pub(super) fn purge_upto(&self, upto: log::LogId) {
         // `told` has reported the error.
         let _ = self.told(NOT_PURGED, self.log.purge(self.shard, upto));
@@ -191,8 +192,8 @@ fn raft_entry(entry: OwnedEntry) -> io::Result<Entry> {
     Ok(openraft::Entry { log_id, payload })
 }
 
-/// What an entry of this kind holds in these bytes, which are the same in the log and on the wire;
-/// None when that is a membership that this build cannot read.
+/// Decodes an entry's payload, which is the same in the log and on the wire. Returns `None` for a
+/// membership that this build cannot read.
 pub(crate) fn payload_of(kind: message::EntryKind, bytes: Summed) -> Option<Payload> {
     Some(match kind {
         message::EntryKind::Blank => EntryPayload::Blank,
@@ -222,11 +223,11 @@ fn kind_in_log(kind: message::EntryKind) -> EntryKind {
     }
 }
 
-/// Starts something on the log, and waits until it is durable.
+/// Starts a log operation and waits until it is durable.
 async fn durable(start: impl FnOnce(log::Done)) -> log::Result<()> {
     let (sender, receiver) = TypeConfig::oneshot();
     start(Box::new(move |outcome| {
-        // Whoever waited may have gone: then nobody is to be told.
+        // The receiver may have been dropped.
         let _ = openraft::async_runtime::OneshotSender::send(sender, outcome);
     }));
     match receiver.await {
@@ -247,7 +248,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 return Ok(entries);
             }
             match self.read(held, usize::MAX) {
-                // Purged or truncated since it was looked up: what is held now is to be read.
+                // Purged or truncated since the lookup: retry with the current range.
                 Err(LogError::NotHeld { .. }) => {}
                 entries => return raft_entries(self.told(UNREADABLE, entries)?),
             }
@@ -276,7 +277,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let is_quick =
             self.last_read.is_some_and(|(end, at)| end == start && now - at < CATCH_UP_WITHIN);
         let max_bytes = if is_quick { CATCH_UP_BYTES } else { READ_BYTES };
-        // All of it is wanted, so what is missing is an error here.
+        // The whole range is required here, so a missing entry is an error.
         let entries = self.told(UNREADABLE, self.read(range, max_bytes))?;
         self.last_read = Some((start + entries.len() as u64, now));
         raft_entries(entries)
@@ -386,7 +387,7 @@ mod tests {
     type Meta = SnapshotMeta<types::Leader, NodeId, openraft::BasicNode>;
     type MachineSnapshot = Snapshot<types::Leader, NodeId, openraft::BasicNode, ()>;
 
-    /// As much of a state machine as the suite looks at: what was applied, and a snapshot of that.
+    /// The minimal state machine for openraft's test suite.
     #[derive(Clone, Default)]
     struct Machine {
         applied: Option<RaftLogId>,
@@ -470,7 +471,7 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn openrafts_own_suite_passes_on_every_kind_of_log() {
-        // Side by side, for the suite sleeps.
+        // In parallel, because the suite sleeps.
         std::thread::scope(|threads| {
             for kind in [LogKind::Memory, LogKind::File, LogKind::FileEverySec] {
                 threads.spawn(move || block_on(Suite::test_all(Builder(kind))).expect("passes"));

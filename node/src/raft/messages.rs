@@ -1,4 +1,4 @@
-//! openraft's messages as the protocol's, and back.
+//! Conversions between openraft's messages and the wire protocol's.
 
 use cairn_protocol::cluster::message as m;
 use cairn_protocol::ids::Term;
@@ -10,7 +10,7 @@ use openraft::raft::{
 use super::log_store::{payload_of, record_of};
 use super::types::{Entry, RaftLogId, RaftVote, TypeConfig, raft_id, store_id};
 
-/// A message that says what none of openraft's can: of a newer build, or damaged.
+/// A message that cannot be converted: from a newer build, or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(pub String);
 
@@ -50,10 +50,10 @@ fn to_entry(entry: Entry) -> m::Entry {
     m::Entry { id: to_id(entry.log_id), kind, payload }
 }
 
-/// What a leader asks a follower to append.
+/// Converts an AppendEntries request for openraft.
 ///
 /// # Errors
-/// [`Unreadable`] when an entry is a membership that this build cannot read.
+/// [`Unreadable`] if an entry is a membership that this build cannot read.
 pub fn from_append(
     append: m::AppendEntries,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Unreadable> {

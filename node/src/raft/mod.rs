@@ -1,11 +1,12 @@
-//! openraft behind one face: it knows no command and no client.
+//! A facade over openraft, unaware of commands and clients.
 //!
-//! [`consensus`] sets openraft up and changes who agrees; [`types`] and [`log_store`] are its side of
-//! the log, [`state_machine`] of the engine, [`network`] and [`messages`] of the other members.
-//! [`runtime`] runs its tasks. [`lease`] is what reads know of who leads, [`quorum_check`] whether
-//! anybody answers a leader, [`clock_sync`] what time it is for all, [`timeouts`] how long members
-//! wait for each other, [`pacing`] when an append is sent, [`steady`] when it is taken without openraft.
-//! A group of one has its entries agreed by [`alone`]. [`snapshot`] sends a whole pool to a member that was away for too long.
+//! [`consensus`] configures openraft and changes membership. [`types`] and [`log_store`] adapt the
+//! log, [`state_machine`] the engine, and [`network`] and [`messages`] the transport. [`runtime`]
+//! runs its tasks. [`lease`] caches leadership for reads, [`quorum_check`] detects a leader without
+//! a quorum, [`clock_sync`] provides the group's wall time, and [`timeouts`] scales with the round
+//! trip. [`pacing`] delays appends, and [`steady`] accepts them without openraft. [`alone`] commits
+//! the entries of a standalone node. [`snapshot`] sends a whole pool to a member that is too far
+//! behind.
 
 pub(crate) mod alone;
 pub(crate) mod clock_sync;

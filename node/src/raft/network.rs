@@ -1,5 +1,5 @@
-//! openraft's network: its messages go out over the node's [`Transport`], and what arrives is
-//! answered by a group's openraft.
+//! openraft's network layer: sends its messages over the node's [`Transport`] and passes incoming
+//! ones to it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -40,21 +40,20 @@ use crate::raft::messages;
 use crate::raft::runtime;
 use crate::transport::{Call, CallError, Class, SharedTransport, refused};
 
-/// How long openraft leaves a member alone that could not be reached, in milliseconds: one that is
-/// started anew is soon in step again. (While it tries, it purges nothing of the log.)
+/// Retry delays for an unreachable member. They are short, so that a restarted member catches up
+/// quickly. (openraft purges no entries during an attempt.)
 const BACKOFF_MS: [u64; 4] = [20, 50, 100, 200];
 
-/// Bytes a microsecond that the slowest link carries which is waited for: long entries have so much
-/// longer to arrive.
+/// The lowest supported bandwidth, in bytes per microsecond. Extends the timeout of large appends.
 const SLOWEST_LINK: u64 = 1;
 
-/// What openraft makes of a stream of requests.
+/// The reply stream of a stream of appends.
 type Answers<'s> = Result<
     BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
     RPCError<TypeConfig>,
 >;
 
-/// A group's way to its other members; None of a group of one, which has none.
+/// The factory of a group's clients for its other members.
 pub struct Network {
     shard: ShardId,
     transport: SharedTransport,
@@ -66,8 +65,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Over `transport`, for `shard`, whose members are so far apart; what only a leader says is sent
-    /// while `quorum` allows it.
+    /// Creates the network of `shard`. Leader messages are sent only while `quorum` allows it.
     pub fn new(
         shard: ShardId,
         transport: SharedTransport,
@@ -116,7 +114,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// The way to one member, for one kind of traffic.
+/// The client for one member and one traffic class.
 pub struct Peer {
     transport: SharedTransport,
     shard: ShardId,
@@ -128,11 +126,11 @@ pub struct Peer {
     steady: Arc<Steady>,
     /// Heartbeats sent.
     beats: u64,
-    /// How long an append may take, at least and at most.
+    /// Minimum and maximum append timeout.
     limits: (Duration, Duration),
-    /// How long the next append may take, apart from the time that its bytes need.
+    /// Timeout of the next append, excluding transfer time.
     patience: Duration,
-    /// There was no way to the member the last time.
+    /// The member was unreachable at the last attempt.
     is_away: bool,
     /// Shared with the stream of its appends.
     pace: Arc<Mutex<Pace>>,
@@ -157,7 +155,7 @@ impl Peer {
         self.ask(request, option.hard_ttl() * 19 / 20).await.map_err(failed)
     }
 
-    /// Asks the member what only its leader asks, within `deadline`.
+    /// Sends a leader's request, unless the leader has lost its quorum.
     async fn lead(&self, request: Request, deadline: Duration) -> Result<Reply, CallError> {
         if !self.quorum.may_speak(runtime::current().now()) {
             let why = "no majority answers this leader: it keeps still, so that another can be \
@@ -167,8 +165,8 @@ impl Peer {
         self.ask(request, deadline).await
     }
 
-    /// Sends entries. The farther away the member, the longer it has for its answer; not so one that
-    /// is not there at all.
+    /// Sends entries. The timeout adapts to the round-trip time, and is minimal for an unreachable
+    /// member.
     async fn append(&mut self, append: AppendEntries) -> Result<Reply, RPCError<TypeConfig>> {
         let executor = runtime::current();
         let len_bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
@@ -179,9 +177,9 @@ impl Peer {
         let (last, is_full) =
             (append.entries.last().map(|entry| entry.id), pacing::is_full(&append));
         let (reached, start) = (last.or(append.prev), executor.now());
-        // The answer that makes a majority is one that clients wait for; a later one is no reason to wake a thread.
+        // Clients wait for the reply that completes a majority; a later one need not wake a thread.
         let reply = runtime::without_hurry(self.lead(Request::Append(append), deadline));
-        // The thread that carries the call, and keeps its deadline, may be held up by a client.
+        // The thread that runs the call and its timeout may be blocked by a client.
         let late = CallError::Timeout { to: self.to, after: deadline };
         let reply = runtime::within(2 * deadline, reply).await.unwrap_or(Err(late));
         let took = executor.now() - start;
@@ -219,12 +217,12 @@ impl Peer {
         self.transport.call(call).await
     }
 
-    /// Whom it leads to.
+    /// The target node.
     pub(crate) fn to(&self) -> NodeId {
         self.to
     }
 
-    /// Sends an append without entries as a heartbeat, which tells and asks the time too.
+    /// Sends an empty append as a heartbeat, which also exchanges wall times.
     async fn beat(
         &mut self,
         append: AppendEntries,
@@ -256,7 +254,7 @@ impl Peer {
     }
 }
 
-/// openraft backs off from what is unreachable, and tries the rest again.
+/// Maps a call error. openraft backs off after `Unreachable`, and retries other errors at once.
 fn failed(error: CallError) -> RPCError<TypeConfig> {
     match error {
         CallError::Unreachable { .. } | CallError::Refused { .. } => {
@@ -266,8 +264,8 @@ fn failed(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
-/// The next request that is worth a round trip. One without entries tells the follower only what is
-/// agreed by now, and the next with entries says it too: it waits a moment for one.
+/// Returns the next request that is worth a round trip. An empty one only carries the commit index,
+/// so it waits a tick to piggyback on new entries.
 async fn worth_sending(
     input: &mut (impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
     pace: Pace,
@@ -382,10 +380,10 @@ fn unreachable(error: CallError) -> StreamingError<TypeConfig> {
     StreamingError::Unreachable(Unreachable::new(&error))
 }
 
-/// Answers what another member asks of shard `own`. To be run inside the group's executor.
+/// Handles another member's Raft request for shard `own`. Run within the group's executor.
 ///
 /// # Errors
-/// A refusal: no message for a group, or openraft has stopped.
+/// The request is not a Raft message, or openraft has stopped.
 pub async fn answer(raft: &Raft, own: ShardId, request: Request) -> Result<Reply, Refused> {
     match request {
         Request::Append(append) => append_entries(raft, append).await.map(Reply::Append),
@@ -428,14 +426,14 @@ pub async fn answer(raft: &Raft, own: ShardId, request: Request) -> Result<Reply
     }
 }
 
-/// Answers a heartbeat. openraft would do so once the medium has all that was accepted before it: while
-/// a slow disk is busy, leases would end and the leader be taken for dead. A heartbeat's answer says
-/// no more than that this member follows that leader, which is promised from memory (whoever starts
-/// anew waits out what it may have promised). Only the first one of a term waits: for the vote.
+/// Answers a heartbeat without waiting for the disk. openraft would first sync all earlier entries,
+/// so a slow disk would expire leases and trigger elections. The reply only promises to follow this
+/// leader, which needs no persistence: a restarted member waits out any such promise. Only a term's
+/// first heartbeat waits, for the vote to be saved.
 async fn follow(raft: &Raft, append: AppendEntries) -> Result<AppendReply, Refused> {
     let leader = messages::from_vote(append.vote);
     let answer = pin!(append_entries(raft, append));
-    // openraft takes this up right after the heartbeat, which it has answered by then if it refuses it.
+    // openraft runs this right after the heartbeat, so a rejection has been sent by then.
     let follows = pin!(raft.with_raft_state(move |state| *state.vote_ref() == leader));
     match select(answer, follows).await {
         Either::Left((answer, _)) => answer,
@@ -476,7 +474,7 @@ mod tests {
     use crate::raft::runtime::Executor;
     use crate::raft::types::{Batch, RaftLogId};
 
-    /// What tells that entries up to `commit` are agreed, with as many new entries.
+    /// Builds an append with commit index `commit` and `entries` new entries.
     fn append(commit: u64, entries: u64) -> AppendEntriesRequest<TypeConfig> {
         let id = |index| RaftLogId::new_term_index(1, index);
         let entry = |index| openraft::Entry {

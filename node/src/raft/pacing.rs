@@ -1,10 +1,11 @@
-//! When a leader sends its next append to a follower.
+//! Decides when a leader sends its next append to a follower.
 //!
-//! An append costs both nodes more than the short entries in it. Clients wait only for a majority, so only the quickest
-//! followers get each entry at once. The others get all new entries at the next tick, and so does news of what is
-//! agreed. All groups of a node have the same ticks, so that these appends travel together.
+//! An append costs both nodes more than the small entries in it. Clients wait only for a majority,
+//! so only the fastest followers get each entry immediately. The others get new entries in a batch
+//! at the next tick, which also carries commit index updates. All groups of a node share their
+//! ticks, so that these appends are sent together.
 //!
-//! Nothing here decides what is agreed. A mistake costs a wait for one tick.
+//! Pacing does not affect safety. A wrong decision costs one tick of latency.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +21,10 @@ use super::runtime::Instant;
 const TICK_MS_MIN: u64 = 2;
 const TICK_MS_MAX: u64 = 8;
 
-/// For so long all followers get each entry at once after a client has needed one of them.
+/// How long batching stays off after a client has waited for a follower.
 const HURRIED_FOR: Duration = Duration::from_secs(2);
 
-/// An append of so many entries or bytes is worth its cost, and its follower may have more to catch up on.
+/// An append of this many entries or bytes counts as full: its follower may have a backlog.
 const FULL_ENTRIES: usize = 128;
 const FULL_BYTES: usize = 128 << 10;
 
@@ -44,7 +45,7 @@ impl Pace {
     }
 }
 
-/// Whether an append is so long that the next one is sent at once.
+/// Whether an append is so large that the next one is sent immediately.
 pub(super) fn is_full(append: &AppendEntries) -> bool {
     let len_bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
     append.entries.len() >= FULL_ENTRIES || len_bytes >= FULL_BYTES
@@ -55,23 +56,24 @@ pub(super) fn is_full(append: &AppendEntries) -> bool {
 pub struct Pacing {
     /// The last entry that each voter has acknowledged to this node.
     voters: Mutex<BTreeMap<NodeId, Option<(Term, LogIndex)>>>,
-    /// No follower is spare until then, in nanoseconds.
+    /// Batching is off until this time, in nanoseconds.
     hurried_until: AtomicU64,
 }
 
 impl Pacing {
-    /// Where entries `wait_for_disk` no follower is ever spare: any disk may be the slow one, the leader's too.
+    /// With `wait_for_disk`, batching is always off: any disk may be the slow one, including the
+    /// leader's.
     pub fn new(wait_for_disk: bool) -> Pacing {
         let hurried_until = AtomicU64::new(if wait_for_disk { u64::MAX } else { 0 });
         Pacing { voters: Mutex::default(), hurried_until }
     }
 
-    /// Begins anew with these voters, the leader among them.
+    /// Resets the state for these voters, which include the leader.
     pub fn set_voters(&self, voters: impl IntoIterator<Item = NodeId>) {
         *self.voters.lock() = voters.into_iter().map(|voter| (voter, None)).collect();
     }
 
-    /// Has all followers get each entry at once for a while.
+    /// Turns batching off for a while.
     pub fn hurry(&self, now: Instant) {
         self.hurried_until.fetch_max((now + HURRIED_FOR).nanos(), Ordering::Relaxed);
     }

@@ -1,8 +1,9 @@
-//! How far the followers are that take this leader's appends.
+//! Tracks the replication progress of the followers that accept appends.
 //!
-//! openraft purges nothing while such a follower needs an entry that is to go. One that is always slower than the
-//! majority would so fill the leader's medium. Therefore the log is purged only up to the slowest, and one that is left
-//! behind all the same has its appends broken off. openraft then sends it the pool.
+//! openraft purges nothing while such a follower needs an entry in the purge range, so a
+//! persistently slow follower would fill the leader's disk. The log is therefore purged only up to
+//! the slowest follower. If one falls behind the purge point anyway, its appends are failed, and
+//! openraft sends it a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ struct State {
 }
 
 impl Positions {
-    /// Notes a successful append; false if it is to count as failed. That never happens twice in a row, so a follower
-    /// gets on even if openraft has not heard of the purge.
+    /// Records a successful append. Returns false if it should count as failed. That never happens
+    /// twice in a row, so a follower progresses even if openraft has not seen the purge.
     pub(super) fn note_reached(&self, node: NodeId, last: LogIndex) -> bool {
         let mut state = self.0.lock();
         let is_left_behind = state.reached.insert(node, last).is_some() && last < state.purged;
@@ -43,7 +44,7 @@ impl Positions {
         state.reached.values().copied().filter(|last| *last >= state.purged).min()
     }
 
-    /// Leaves the followers behind that lack this entry.
+    /// Records the purge point. Followers before it are left behind.
     pub fn note_purged(&self, upto: LogIndex) {
         self.0.lock().purged = upto;
     }

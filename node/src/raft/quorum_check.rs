@@ -1,9 +1,9 @@
-//! Whether a leader is still heard. One whose members hear it while none of their answers come back
-//! would keep them from electing another for ever; so a leader that no majority has answered for a
-//! while keeps still, long enough for the others to miss it, and then tries again (the check of a
-//! quorum of Ongaro, "Consensus: Bridging Theory and Practice", section 6.2, without the stepping
-//! down, which openraft cannot be told to do; what it offers instead holds back heartbeats only, and
-//! entries that nobody acknowledges are sent again and again).
+//! CheckQuorum (Ongaro, "Consensus: Bridging Theory and Practice", section 6.2). A leader that can
+//! send but not receive would prevent elections forever. So a leader without replies from a
+//! majority goes silent long enough for an election, then tries again.
+//!
+//! It does not step down, which openraft does not support. openraft's alternative only suppresses
+//! heartbeats, and keeps resending unacknowledged entries.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,27 +11,27 @@ use std::time::Duration;
 use super::runtime::Instant;
 use super::timeouts::Timeouts;
 
-/// When a leader was last heard.
+/// Tracks when a quorum last acknowledged the leader.
 #[derive(Debug)]
 pub struct QuorumCheck {
-    /// For so long a leader speaks to members that do not answer: twice what they wait for it.
+    /// How long a leader keeps sending without a quorum: two election timeouts.
     speak: Duration,
-    /// For so long it keeps still then: they miss it, ask each other and elect.
+    /// How long it then stays silent: enough for timeout, pre-vote and election.
     keep_still: Duration,
-    /// Nanoseconds of the executor's clock at which it began to lead, or at which it sent what a
-    /// majority has answered; 0 while it does not lead.
+    /// When it became leader or sent the latest quorum-acknowledged message, in executor
+    /// nanoseconds; 0 if it does not lead.
     at: AtomicU64,
 }
 
 impl QuorumCheck {
-    /// By members so far apart.
+    /// Derives both periods from the election timeout.
     pub fn new(timeouts: Timeouts) -> QuorumCheck {
         let [speak, keep_still] = [2, 3].map(|times| times * timeouts.election());
         QuorumCheck { speak, keep_still, at: AtomicU64::new(0) }
     }
 
-    /// Takes note of whether this node leads, and of when it sent the newest of what a majority has
-    /// answered.
+    /// Records whether this node leads, and the send time of the latest quorum-acknowledged
+    /// message.
     pub fn note(&self, leads: bool, acked: Option<Instant>, now: impl FnOnce() -> Instant) {
         let was = self.at.load(Ordering::Relaxed);
         let at = match (leads, was) {
@@ -42,20 +42,20 @@ impl QuorumCheck {
         self.at.store(at, Ordering::Relaxed);
     }
 
-    /// For how long no majority has answered it, where it leads, and that is longer than others wait
-    /// for a leader.
+    /// Returns the time since the last quorum, if this node leads and that is at least two election
+    /// timeouts.
     pub fn missed_for(&self, now: Instant) -> Option<Duration> {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now - Instant::from_nanos(at);
         (at != 0 && unheard >= self.speak).then_some(unheard)
     }
 
-    /// Whether it leads, and is missed.
+    /// Whether this node leads but has lost its quorum.
     pub fn is_missed(&self, now: Instant) -> bool {
         self.missed_for(now).is_some()
     }
 
-    /// Whether what only a leader says may be sent at `now`.
+    /// Whether leader messages may be sent at `now`.
     pub fn may_speak(&self, now: Instant) -> bool {
         let at = self.at.load(Ordering::Relaxed);
         let unheard = now.nanos().saturating_sub(at);

@@ -1,5 +1,5 @@
-//! The newest entries stay in memory for their next readers: the replica that applies them, and followers that keep up.
-//! A read from the log would copy them, and sum them again.
+//! A cache of the newest entries, for applying them and for up-to-date followers. Reading them from
+//! the log would copy and checksum them again.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,11 +9,11 @@ use openraft::EntryPayload;
 
 use super::types::{Batch, Entry};
 
-/// An applied entry goes once so many bytes were applied behind it.
+/// An applied entry is evicted once this many bytes were applied after it.
 const APPLIED_BYTES: usize = 4 << 20;
-/// Beyond this, entries go that are not applied yet.
+/// Above this size, unapplied entries are evicted too.
 const BYTES_MAX: usize = 32 << 20;
-/// The memory of so few entries is used again soon, while it is still in the processor's caches.
+/// Kept low, so that memory is reused while still in the CPU caches.
 const ENTRIES_MAX: usize = 512;
 
 /// The newest entries, without a gap.
@@ -66,8 +66,8 @@ impl Recent {
         self.bytes = 0;
     }
 
-    /// The entries of `range`, as many as `max_bytes` hold but one at least; None unless all of
-    /// them are here.
+    /// Returns about `max_bytes` of `range`, at least one entry. `None` unless the whole range is
+    /// cached.
     pub(super) fn get(&self, range: &Range<LogIndex>, max_bytes: usize) -> Option<Vec<Entry>> {
         let (first, last) = (self.entries.front()?.log_id.index, self.entries.back()?.log_id.index);
         if range.is_empty() || range.start.0 < first || range.end.0 > last + 1 {

@@ -1,7 +1,7 @@
-//! What openraft is told to report a proposal's end to.
+//! The callback through which openraft reports a proposal's outcome.
 //!
-//! Replies are written where the entry is applied; this only says when there will be none: openraft
-//! refused the proposal, cut it from the log, or was shut down.
+//! Replies are written when the entry is applied. This reports only failures: openraft rejected the
+//! proposal, truncated it, or shut down.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -15,18 +15,19 @@ use openraft::raft::responder::Responder;
 use super::state_machine::Applier;
 use super::types::TypeConfig;
 
-/// How a proposal ended that was not applied here.
+/// The outcome of a proposal that was not applied here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It never will be, anywhere: it may be proposed again.
+    /// It will never be applied anywhere, so it can be retried.
     NotExecuted,
-    /// It was cut from this node's log, and another leader may have it still. The entries of that leader will tell.
+    /// It was truncated from the local log, but a new leader may still commit it.
     Discarded,
-    /// It may have been, or may yet be.
+    /// It may have been applied, or may be later.
     Unknown,
 }
 
-/// A proposal's end: of use for `T = ClientWriteResult`, which is all that openraft makes of it.
+/// Reports a proposal's failure. Only meaningful for `T = ClientWriteResult`, the only type that
+/// openraft uses.
 pub struct ProposalResponder<T> {
     group: Weak<dyn Applier>,
     /// The proposal's number in its group.
@@ -51,7 +52,7 @@ impl<T> ProposalResponder<T> {
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_complete(mut self, result: T) {
         match (&result as &dyn Any).downcast_ref::<ClientWriteResult<TypeConfig>>() {
-            // It never came into the log.
+            // It was never appended.
             Some(Err(ClientWriteError::ForwardToLeader(_))) => self.give_up(End::NotExecuted),
             Some(Err(ClientWriteError::LogEntryDiscarded(_))) => self.give_up(End::Discarded),
             Some(Err(_)) => self.give_up(End::Unknown),

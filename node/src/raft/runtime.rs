@@ -1,13 +1,12 @@
-//! openraft's runtime: the tasks of one replica, run by whoever drives it.
+//! The async runtime for openraft: one replica's tasks, run by the thread that drives it.
 //!
-//! openraft is a handful of tasks that talk over channels. Here they are polled where the replica is
-//! driven (`shard::replica`): by the connection that submits a batch, while it holds the driver's
-//! lock. What one write sets off (append, commit, apply) then happens in one go on one thread, with
-//! no hop. Whatever wakes a task from elsewhere (the log's thread, the network) rings the bell, and
-//! the replica sees to it that somebody drives.
+//! openraft is a few tasks connected by channels. They are polled by the connection that submits a
+//! batch, under the driver lock (`shard::replica`). A write's append, commit and apply thus run on
+//! one thread without a context switch. A wake-up from elsewhere (the log thread, the network)
+//! calls a hook, through which the replica schedules a driver.
 //!
-//! Time and chance come from the executor too: the machine's, or a simulation's, which moves the
-//! clock by hand and draws from a seed ([`outside`]: also for those who are not its tasks).
+//! The executor also supplies time and randomness, either real or simulated from a seed.
+//! [`outside`] offers them to code outside its tasks.
 
 mod alarm;
 mod mpsc;
@@ -45,7 +44,7 @@ use crate::ops::clock;
 use crate::ops::entropy::Seeds;
 use crate::ops::steady::Steady;
 
-/// A moment: nanoseconds since the machine, or the simulation, was started.
+/// Monotonic time: nanoseconds since boot, or since the simulation started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(u64);
 
@@ -110,15 +109,15 @@ impl openraft::Instant for Instant {
 /// Where an executor's time comes from.
 #[derive(Clone, Debug)]
 pub enum Clock {
-    /// The machine's, counted through suspension.
+    /// The machine's boot clock, which includes suspended time.
     Boot,
-    /// Moved by hand, for all executors that share it.
+    /// Advanced manually, for all executors that share it.
     Simulated {
-        /// What the clock shows, in nanoseconds.
+        /// The clock's value, in nanoseconds.
         nanos: Arc<AtomicU64>,
-        /// The processor's counter, which goes on where the clock does not: it too in nanoseconds.
+        /// The CPU counter in nanoseconds, which keeps running if the clock stalls.
         ticks: Arc<AtomicU64>,
-        /// Puts the one right by the other.
+        /// Corrects the clock with the counter.
         steady: Arc<Steady>,
     },
 }
@@ -135,35 +134,35 @@ impl Clock {
     }
 }
 
-/// How late it may be seen to that something without hurry has ended.
+/// Maximum delay of a low-priority wake-up.
 const PATIENCE: Duration = Duration::from_millis(2);
 
 thread_local! {
     /// The executor whose tasks this thread is running.
     static CURRENT: RefCell<Option<Arc<Executor>>> = const { RefCell::new(None) };
-    /// The task that this thread is waking can wait for a moment.
+    /// The wake-up in progress on this thread has low priority.
     static IS_PATIENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The executor that this thread is running the tasks of.
+/// Returns the executor that this thread is running.
 pub(crate) fn current() -> Arc<Executor> {
     // openraft is only called from inside: its tasks, and what `Executor::block_on` runs.
     CURRENT.with_borrow(Clone::clone).expect("inside a group's executor")
 }
 
-/// The time, for the tasks of a group.
+/// Returns the current executor's time.
 pub fn now() -> Instant {
     current().now()
 }
 
-/// Ends after so long, for the tasks of a group.
+/// Sleeps on the current executor.
 pub fn sleep(duration: Duration) -> Sleep {
     let executor = current();
     let deadline = executor.now() + duration;
     executor.sleep_until(deadline)
 }
 
-/// What comes of `future` within so long; None if nothing does. For the tasks of a group.
+/// Awaits `future` on the current executor. Returns `None` after `duration`.
 pub async fn within<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     match select(pin!(future), pin!(sleep(duration))).await {
         Either::Left((done, _)) => Some(done),
@@ -171,8 +170,8 @@ pub async fn within<T>(duration: Duration, future: impl Future<Output = T>) -> O
     }
 }
 
-/// Waits for `future`, whose end nobody is in a hurry for: if no client waits for a reply, it is taken note of by
-/// whoever drives next, or after [`PATIENCE`]. For the tasks of a group.
+/// Awaits `future` with low-priority wake-ups: unless a client is waiting, it is polled by the next
+/// driver or after [`PATIENCE`]. For a group's tasks only.
 pub async fn without_hurry<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     std::future::poll_fn(|cx| {
@@ -182,7 +181,7 @@ pub async fn without_hurry<T>(future: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Wakes a task that can wait for a moment.
+/// A waker that marks its wake-up as low priority.
 struct Patient(Waker);
 
 impl Wake for Patient {
@@ -193,7 +192,7 @@ impl Wake for Patient {
     }
 }
 
-/// While it lives, this thread is inside the executor.
+/// A guard that makes the executor current on this thread.
 struct Inside(Option<Arc<Executor>>);
 
 impl Drop for Inside {
@@ -202,30 +201,30 @@ impl Drop for Inside {
     }
 }
 
-/// Those who sleep, the next to wake first.
+/// Pending timers, ordered by deadline.
 #[derive(Default)]
 struct Timers {
     sleepers: BTreeMap<(Instant, u64), Waker>,
     last_id: u64,
 }
 
-/// The tasks of a group.
+/// Runs the tasks of one Raft group.
 pub struct Executor {
     ready: Mutex<VecDeque<Arc<Task>>>,
     timers: Mutex<Timers>,
-    /// Ends the wait of the thread that fires them.
+    /// Wakes the timer thread.
     alarm: Arc<Alarm>,
     clock: Clock,
     clocks: ClockSync,
     seeds: Mutex<Seeds>,
-    /// Draws the order in which tasks run, where that is to vary.
+    /// Randomizes the task order in a simulation.
     shuffle: Option<Mutex<Seeds>>,
     bell: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The thread in [`Executor::block_on`].
     blocked: Mutex<Option<Thread>>,
     /// All tasks of a simulation.
     simulated: Option<Mutex<Vec<Weak<Task>>>>,
-    /// What is simulated around it.
+    /// The simulated machine, if any.
     machine: OnceLock<Box<dyn Machine>>,
     itself: Weak<Executor>,
 }
@@ -237,24 +236,24 @@ impl fmt::Debug for Executor {
 }
 
 impl Executor {
-    /// One that lives by the machine's clock.
+    /// Creates an executor on the real clock.
     pub fn new() -> Arc<Executor> {
         Executor::with_alarm(Arc::default())
     }
 
-    /// The same; the thread that fires its timers waits by `alarm`, as it does for other executors'.
+    /// Creates an executor on the real clock that shares the timer thread of `alarm`.
     pub fn with_alarm(alarm: Arc<Alarm>) -> Arc<Executor> {
         Executor::with(Clock::Boot, alarm, Seeds::new(), None)
     }
 
-    /// One that lives by a clock moved by hand, and whose every choice, the order of its tasks
-    /// included, follows from `seed`.
+    /// Creates an executor on a manual clock. All its choices, including task order, derive from
+    /// `seed`.
     pub fn simulated(clock: Arc<AtomicU64>, seed: u64) -> Arc<Executor> {
         Executor::simulated_with(Arc::clone(&clock), clock, seed)
     }
 
-    /// The same, on a machine whose processor's counter, `ticks` in nanoseconds, may go on while its
-    /// clock does not.
+    /// Like [`Self::simulated`], with a separate CPU counter `ticks`, in nanoseconds, that may run
+    /// while the clock stalls.
     pub fn simulated_with(
         nanos: Arc<AtomicU64>,
         ticks: Arc<AtomicU64>,
@@ -288,14 +287,14 @@ impl Executor {
     }
 
     fn itself(&self) -> Arc<Executor> {
-        // Whoever calls holds one.
+        // The caller holds a strong reference.
         self.itself.upgrade().expect("it is in use")
     }
 
-    /// Has `bell` called whenever a task becomes ready while this thread is not running them. To
-    /// be set once. It must not run tasks itself: whoever wakes may hold locks.
+    /// Sets the hook that is called when a task is woken from outside the executor. Set it once. It
+    /// must not run tasks, since the waker may hold locks.
     pub fn set_bell(&self, bell: Box<dyn Fn() + Send + Sync>) {
-        // A second bell would be a mistake of the composition; the first one stays.
+        // A second call would be a wiring bug; the first hook stays.
         let _ = self.bell.set(bell);
     }
 
@@ -309,12 +308,12 @@ impl Executor {
         !self.ready.lock().is_empty()
     }
 
-    /// Runs what is ready, and what becomes ready by that. One thread at a time may be at it.
+    /// Runs tasks until none is ready. Only one thread may run them at a time.
     pub fn run(self: &Arc<Self>) {
         self.run_while(|| true);
     }
 
-    /// The same, but looks before each task whether to go on; what is left is run the next time.
+    /// Like [`Self::run`], but stops early once `go_on` returns false.
     pub fn run_while(self: &Arc<Self>, go_on: impl Fn() -> bool) {
         let _inside = self.enter();
         while go_on()
@@ -324,7 +323,7 @@ impl Executor {
         }
     }
 
-    /// Calls `f` as one of its tasks would: what that wakes does not ring the bell.
+    /// Calls `f` in the executor's context, where wake-ups do not call the wake hook.
     pub fn within<T>(self: &Arc<Self>, f: impl FnOnce() -> T) -> T {
         let _inside = self.enter();
         f()
@@ -339,8 +338,7 @@ impl Executor {
         })
     }
 
-    /// Runs tasks on this thread until `future` has come to its end, waiting when none is ready.
-    /// Nobody else may run them meanwhile.
+    /// Runs tasks on this thread until `future` completes. No other thread may run them meanwhile.
     pub fn block_on<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         let mut future = pin!(unconstrained(future));
         *self.blocked.lock() = Some(std::thread::current());
@@ -381,10 +379,10 @@ impl Executor {
         let (sender, receiver) = oneshot::channel();
         let future = async move {
             let outcome = AssertUnwindSafe(future).catch_unwind().await;
-            // Whoever dropped the handle does not want to know.
+            // The handle may have been dropped.
             let _ = sender.send(outcome.map_err(|_| JoinError::Panicked));
         };
-        // Tokio's channels ration what one of *its* tasks may do at a time; these are not its.
+        // Tokio's cooperative budget is meant for its own tasks, not these.
         let future: BoxFuture = Box::pin(unconstrained(future));
         let task = Arc::new(Task {
             executor: Arc::downgrade(self),
@@ -396,7 +394,7 @@ impl Executor {
         JoinHandle(receiver)
     }
 
-    /// Wakes those whose time has come.
+    /// Fires all due timers.
     pub fn fire(&self) {
         let now = self.now();
         loop {
@@ -417,8 +415,7 @@ impl Executor {
         self.timers.lock().sleepers.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Waits until a timer of `executors` is due, or for `longest`, or until one of them is in a hurry. They
-    /// share the alarm of the first.
+    /// Waits for the next timer of `executors` or their shared alarm, for at most `longest`.
     pub fn wait_for_timers<'a>(
         executors: impl Iterator<Item = &'a Arc<Executor>> + Clone,
         longest: Duration,
@@ -429,13 +426,13 @@ impl Executor {
         first.alarm.wait(|| first.now(), next, longest);
     }
 
-    /// Ends a wait for timers, or the next one before it begins.
+    /// Wakes the timer thread, or cancels its next wait.
     pub fn hurry(&self) {
         self.alarm.ring();
     }
 
-    /// The same for a task that no client waits for: where what woke it is [without hurry](without_hurry), it is
-    /// enough to end the wait soon.
+    /// Wakes the timer thread for a task that no client awaits. A [low-priority](without_hurry)
+    /// wake-up may be deferred briefly.
     pub fn nudge(&self) {
         match IS_PATIENT.get() {
             true => self.alarm.ring_by(self.now() + PATIENCE),
@@ -480,12 +477,12 @@ impl Executor {
         }
     }
 
-    /// Ends at that moment, by its clock.
+    /// Sleeps until `deadline` on this executor's clock.
     pub fn sleep_until(self: Arc<Self>, deadline: Instant) -> Sleep {
         Sleep { executor: self, deadline, id: None }
     }
 
-    /// A number by chance. A simulation repeats it.
+    /// Returns a random number, which is deterministic in a simulation.
     pub(crate) fn seed(&self) -> u64 {
         self.seeds.lock().next_seed()
     }
@@ -495,7 +492,7 @@ type BoxFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Task {
     executor: Weak<Executor>,
-    /// Among those that are ready.
+    /// The task is in the ready queue.
     queued: AtomicBool,
     /// None once it has ended.
     future: Mutex<Option<BoxFuture>>,
@@ -503,7 +500,7 @@ struct Task {
 
 impl Task {
     fn run(self: Arc<Self>) {
-        // Before it is polled: what wakes it meanwhile has it polled again.
+        // Cleared before polling, so that a wake-up during the poll requeues the task.
         self.queued.store(false, Ordering::Release);
         let mut slot = self.future.lock();
         let Some(future) = slot.as_mut() else { return };
@@ -515,7 +512,7 @@ impl Task {
 }
 
 impl Task {
-    /// Drops what it has left to do.
+    /// Drops the task's future.
     fn abandon(&self) {
         let future = self.future.lock().take();
         drop(future);
@@ -563,7 +560,7 @@ impl fmt::Display for JoinError {
     }
 }
 
-/// Waits for a task's outcome. Dropping it lets the task go on.
+/// Awaits a task's result. Dropping it detaches the task.
 #[derive(Debug)]
 pub struct JoinHandle<T>(oneshot::Receiver<Result<T, JoinError>>);
 
@@ -575,12 +572,12 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Ends at a moment.
+/// A future that completes at a deadline.
 #[derive(Debug)]
 pub struct Sleep {
     executor: Arc<Executor>,
     deadline: Instant,
-    /// Its number among the sleepers.
+    /// The timer id, once registered.
     id: Option<u64>,
 }
 
@@ -717,7 +714,7 @@ impl AsyncRuntime for GroupRuntime {
 mod tests {
     use super::*;
 
-    /// Waits without ever looking again by itself: a lost wake-up is an error.
+    /// Blocks without spurious polls, so that a lost wake-up fails the test.
     pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         runtime.expect("a runtime").block_on(async {

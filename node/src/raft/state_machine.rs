@@ -1,4 +1,4 @@
-//! openraft's view of a shard's engine: entries go in, what the pool has committed is the snapshot.
+//! A shard's engine as openraft's state machine. The pool's checkpoint is the snapshot.
 
 use std::future::Future;
 use std::io;
@@ -29,7 +29,7 @@ use super::types::{
 /// Why a group takes no more writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupError {
-    /// What happened, at which index, and what to do.
+    /// The error, its log index and the remedy.
     pub reason: String,
 }
 
@@ -41,72 +41,72 @@ impl std::fmt::Display for GroupError {
 
 impl std::error::Error for GroupError {}
 
-/// What describes a snapshot.
+/// Snapshot metadata.
 pub type Meta = SnapshotMeta<Leader, NodeId, BasicNode>;
 /// A snapshot, as openraft hands it around.
 pub type GroupSnapshot = Snapshot<Leader, NodeId, BasicNode, SnapshotData>;
 
-/// What a snapshot is made of.
+/// The contents of a snapshot.
 pub enum SnapshotData {
-    /// Nothing: the pool's committed epoch is there, and openraft is told so.
+    /// No data: only tells openraft that a checkpoint exists.
     Committed,
-    /// The pool as its last commit left it, to be sent.
+    /// The pool's last checkpoint, to be sent.
     Sending(Arc<Offer>, Weak<dyn Applier>),
-    /// A peer's pool, whole, to take the place of this node's.
+    /// A fully received pool that replaces the local one.
     Arrived(Box<Imported>),
 }
 
-/// The rest of applying an entry that takes long.
+/// The completion of a slow apply that was offloaded to another thread.
 pub type Aside = Pin<Box<dyn Future<Output = Result<(), GroupError>> + Send>>;
 
-/// Between two looks whether it is over.
+/// Poll interval while an apply is offloaded.
 const STAND_BY: Duration = Duration::from_millis(2);
 
-/// Waits while an entry is being applied aside, or none may be applied yet. For openraft's tasks: one that waited for the engine
-/// would have the others wait with it. None begins before the task waits for something else.
+/// Waits while an apply is offloaded, or applying is not yet allowed. openraft's tasks must not
+/// block on the engine, which would stall all of them. No new apply starts until the calling task
+/// next yields.
 pub async fn stand_by(group: &dyn Applier) {
     while group.is_set_aside() {
         TypeConfig::sleep(STAND_BY).await;
     }
 }
 
-/// What an entry brings that is agreed on.
+/// The payload of a committed entry.
 pub enum Agreed {
     /// Operations, encoded (`cairn_protocol::op`).
     Operations(Summed),
-    /// Who is in the group, as the pool keeps it.
+    /// A membership, encoded as the pool stores it.
     Members(Vec<u8>),
-    /// Nothing: a new leader's first entry.
+    /// A new leader's blank entry.
     Nothing,
 }
 
-/// What openraft needs of a group. A trait, for a group holds openraft, and openraft this.
+/// openraft's interface to its replica. A trait, because the two refer to each other.
 pub trait Applier: Send + Sync {
     /// The engine for reading.
     fn engine(&self) -> RwLockReadGuard<'_, Engine>;
-    /// Applies an entry that is committed, or begins to: one that takes long is applied where it
-    /// keeps nobody from heartbeats and votes, and is done when what is returned ends.
+    /// Applies a committed entry. A slow one is offloaded, so that heartbeats and votes continue,
+    /// and is done when the returned future completes.
     ///
     /// # Errors
-    /// It cannot be applied, and nothing after it may be.
+    /// The entry cannot be applied, and no later one may be.
     fn apply(&self, id: LogId, entry: Agreed) -> Result<Option<Aside>, GroupError>;
     /// Whether this node leads, as far as it knows.
     fn leads(&self) -> bool;
-    /// Whether an entry is being applied aside: who then asks for the engine waits for it.
+    /// Whether an apply is offloaded, so that locking the engine would block.
     fn is_set_aside(&self) -> bool;
-    /// Up to where the log may be purged.
+    /// Returns the last entry that may be purged.
     fn purge_upto(&self) -> Option<LogId>;
-    /// The pool that members are sent: the one that was offered last, if somebody has begun with that
-    /// and may go on.
+    /// Returns the snapshot to send: the previous one, if its transfer can be resumed.
     fn offer(&self) -> Arc<Offer>;
-    /// Its pool is damaged, and cannot be sent to the member that wants it.
+    /// Reports that the pool is corrupt and cannot be sent.
     fn cannot_send(&self, damage: &StoreError);
-    /// Puts a peer's pool in the place of this node's.
+    /// Replaces the local pool with a received one.
     ///
     /// # Errors
-    /// What went wrong, where, and what to do.
+    /// A message with the problem, its location and the remedy.
     fn install(&self, imported: Imported) -> Result<(), String>;
-    /// A proposal came to this end, and will not be answered by being applied.
+    /// Reports that a proposal will not be answered by being applied here.
     fn give_up(&self, proposal: u64, end: End);
 }
 
@@ -142,8 +142,8 @@ fn membership(group: &dyn Applier) -> io::Result<StoredMembership> {
     })
 }
 
-/// openraft's name for what is applied. Nothing is applied before there is a membership: entry 0 of
-/// term 0 is what brings the first one.
+/// Returns the last applied log id. Nothing is applied before the first membership, which is entry
+/// 0 of term 0.
 fn applied(group: &dyn Applier) -> Option<RaftLogId> {
     let engine = group.engine();
     let (term, index) = engine.store().applied();
@@ -204,8 +204,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<GroupSnapshot>> {
         let group = self.group()?;
         if !group.leads() {
-            // Nobody is sent it. openraft asks at its start, for what it is called, and purges nothing of the log
-            // before it is told of a later one: so it is called by what is purged, and not by what the pool has.
+            // A follower sends no snapshot. openraft asks at startup only for its log id, and
+            // purges nothing until it learns of a later one. So report the purge point, not the
+            // pool's position.
             return snapshot(&*group);
         }
         let offer = group.offer();
@@ -215,7 +216,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// "Builds" the snapshot that there is: the pool's committed epoch.
+/// A snapshot builder that only reports the existing checkpoint.
 pub struct Committed {
     group: Weak<dyn Applier>,
 }
@@ -237,8 +238,8 @@ fn snapshot(group: &dyn Applier) -> io::Result<Option<GroupSnapshot>> {
     Ok(Some(Snapshot { meta, snapshot: SnapshotData::Committed }))
 }
 
-/// What a pool on its way says of itself; None when it has no members yet, or none that this build
-/// can read.
+/// Returns the metadata of a pool in transfer, or `None` if its membership is absent or unreadable
+/// by this build.
 pub fn meta_of(head: &Head) -> Option<Meta> {
     let (term, index) = head.applied();
     Some(SnapshotMeta {

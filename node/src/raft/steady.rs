@@ -1,11 +1,13 @@
-//! A follower of a steady leader logs and acknowledges short appends without openraft. It gives openraft all of them as
-//! one append at the next tick, or before any other message. So no client waits while a follower applies.
+//! Follower fast path: under a stable leader, small appends are logged and acknowledged without
+//! openraft. openraft gets them as one append at the next tick, or before any other message. So no
+//! client waits while a follower applies.
 //!
-//! openraft would have accepted each of them: it has that leader's vote, and the entries follow the last that it logged.
-//! It must not vote before it knows them, so every election [pauses](Steady::pause) this path. If that ever failed, the
-//! log would [refuse the vote](Steady::note_vote).
+//! openraft would have accepted each of them: it has that leader's vote, and the entries follow the
+//! last one it logged. It must not vote before it knows them, so every election
+//! [pauses](Steady::pause) this path. As a backstop, the log would [reject the
+//! vote](Steady::note_vote).
 //!
-//! This path saves 12 % of the processor time of one client's SET on three nodes (ARCHITECTURE.md, "Special paths").
+//! This path saves 12 % of the CPU time of one client's SET on three nodes (ARCHITECTURE.md).
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::{pacing, runtime};
 
-/// openraft learns of entries so much later, at most.
+/// Maximum delay before openraft learns of an entry.
 pub(super) const TICK: Duration = Duration::from_millis(4);
 
 /// The entries of a shard that are in the log ahead of openraft.
@@ -30,21 +32,21 @@ pub struct Steady {
 
 #[derive(Default)]
 struct State {
-    /// The last one that openraft has read, or begun to save.
+    /// The last vote that openraft read or began to save.
     vote: Option<Vote>,
     /// The entry that an append may follow. None until openraft has logged one since the last election.
     last: Option<LogId>,
     /// Messages that openraft is working on.
     holds: usize,
-    /// The appends that openraft has not been given, as one.
+    /// The appends not yet passed to openraft, merged into one.
     untold: Option<AppendEntries>,
-    /// Logged entries that openraft has yet to append, told or not.
+    /// Logged entries that openraft has yet to append, whether or not they were passed to it.
     ahead: usize,
     /// A task waits for the tick.
     has_timer: bool,
 }
 
-/// Leaves all appends to openraft while it lives.
+/// A guard that disables the fast path.
 pub(super) struct Hold<'s> {
     steady: &'s Steady,
     is_pause: bool,
@@ -64,7 +66,8 @@ impl Steady {
         Steady { log, shard, state: Mutex::default() }
     }
 
-    /// Logs an append durably; None if it is left to openraft. True asks the caller to see to the next tick.
+    /// Logs an append durably, or returns `None` to leave it to openraft. On `Some(true)` the
+    /// caller must schedule the next tick.
     pub(super) fn accept(&self, append: &AppendEntries) -> Option<bool> {
         let (last, mut state) = (append.entries.last()?.id, self.state.lock());
         let is_steady = self.log.is_immediate()
@@ -99,14 +102,16 @@ impl Steady {
         state.untold.take()
     }
 
-    /// For a leader's message: the append that openraft must get first.
+    /// Disables the fast path for a leader's message. Also returns the pending append, which
+    /// openraft must get first.
     pub(super) fn hold(&self) -> (Hold<'_>, Option<AppendEntries>) {
         let mut state = self.state.lock();
         state.holds += 1;
         (Hold { steady: self, is_pause: false }, state.untold.take())
     }
 
-    /// For an election or a whole pool: waits until openraft knows all of the log.
+    /// Disables the fast path for an election or a snapshot, and waits until openraft knows the
+    /// whole log.
     pub(super) async fn pause(&self) -> Hold<'_> {
         self.state.lock().holds += 1;
         let hold = Hold { steady: self, is_pause: true };
@@ -116,7 +121,7 @@ impl Steady {
         hold
     }
 
-    /// Ends all waits, because openraft has ended.
+    /// Releases all waiters after openraft has stopped.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
         (state.last, state.ahead) = (None, 0);
@@ -133,17 +138,17 @@ impl Steady {
         logged
     }
 
-    /// Notes the vote that openraft goes by from now on.
+    /// Records openraft's new vote.
     ///
     /// # Errors
-    /// openraft has chosen it without knowing all acknowledged entries.
+    /// openraft voted without knowing all acknowledged entries.
     pub(super) fn note_vote(&self, vote: Vote) -> io::Result<()> {
         self.note_break()?;
         self.state.lock().vote = Some(vote);
         Ok(())
     }
 
-    /// Notes that openraft votes, or cuts the log's end off.
+    /// Resets the fast path before a vote or a log truncation.
     ///
     /// # Errors
     /// As [`Steady::note_vote`].

@@ -1,13 +1,12 @@
-//! How far apart a group's members are, and how long they wait for each other because of it.
+//! Timeouts scaled to the round-trip time between members.
 //!
-//! Nothing here decides whether a read is fresh or a vote is safe: a leader's lease, and for how long
-//! a member that was restarted gives no vote, are the same at any distance ([`super::consensus`]), so
-//! members whose operators gave them different figures only elect sooner or later than each other.
-//! With members farther apart than a lease lasts, a leader asks a majority before it answers reads.
+//! They do not affect safety: the lease and the vote delay after a restart are fixed
+//! ([`super::consensus`]). Members with different settings only start elections at different times.
+//! If the round trip exceeds the lease, the leader confirms reads with a quorum.
 
 use std::time::Duration;
 
-/// Between two members up to this far apart nothing waits longer.
+/// Round trips up to this use the base timeouts.
 const NEAR: Duration = Duration::from_millis(100);
 
 /// The longest round trip between two members.
@@ -21,18 +20,17 @@ impl Default for Timeouts {
 }
 
 impl Timeouts {
-    /// That of members with this round trip.
+    /// Creates the timeouts for this round-trip time.
     pub fn of(round_trip: Duration) -> Timeouts {
         Timeouts(round_trip)
     }
 
-    /// What is to be waited for longer than with members near each other.
+    /// Returns the round-trip time in excess of the base.
     fn more(self) -> Duration {
         self.0.saturating_sub(NEAR)
     }
 
-    /// How long to wait for what takes so many round trips, where `near` is enough with members near
-    /// each other.
+    /// Scales the base timeout `near` of an operation that takes `round_trips` round trips.
     pub fn allow(self, near: Duration, round_trips: u32) -> Duration {
         near + self.more() * round_trips
     }
@@ -41,29 +39,28 @@ impl Timeouts {
         self.more().as_millis() as u64
     }
 
-    /// How long a heartbeat may take until it is answered, in milliseconds.
+    /// Returns the heartbeat timeout.
     pub(crate) fn heartbeat_limit_ms(self) -> u64 {
         160 + self.more_ms()
     }
 
-    /// A follower grants no vote for the longer of these after it has heard from its leader, and
-    /// campaigns between the shorter and the longer after that: near each other, a dead leader is
-    /// missed within 620 ms. Candidates that begin within half a round trip of each other get a vote
-    /// each, and all wait anew: so the moments that they draw lie several round trips apart.
+    /// Returns the minimum and maximum election timeout. After hearing from its leader, a follower
+    /// grants no vote for the maximum, and campaigns a random timeout after that: by default a dead
+    /// leader is detected within 620 ms. Candidates that start within half a round trip split the
+    /// vote, so the range spans several round trips.
     pub(crate) fn election_ms(self) -> (u64, u64) {
         (220 + 3 * self.more_ms(), 310 + 6 * self.more_ms())
     }
 
-    /// The longer of those.
+    /// Returns the maximum election timeout.
     pub(crate) fn election(self) -> Duration {
         Duration::from_millis(self.election_ms().1)
     }
 
-    /// How long an append may take, at least and at most, apart from the time that its bytes need: one
-    /// that a dead member does not answer keeps openraft from purging, and one that is given up too
-    /// soon for a far member is never answered.
+    /// Returns the minimum and maximum append timeout, excluding transfer time. A long one lets a
+    /// dead member block purging; a short one never reaches a distant member.
     pub(crate) fn append(self) -> (Duration, Duration) {
-        // A first try that ended before an answer can be there would be in vain.
+        // The first attempt must last long enough for a reply.
         (Duration::from_millis(75) + self.more() * 3 / 2, self.allow(Duration::from_millis(600), 2))
     }
 }

@@ -1,17 +1,18 @@
-//! The one configuration of openraft: which types stand for its terms, and their bytes in the log.
+//! openraft's type configuration, and the encoding of those types in the log.
 //!
-//! Written by hand, and named nowhere above this room: openraft is a moving alpha.
+//! Written by hand and confined to this layer, because openraft is an unstable alpha.
 //!
 //! A membership in the log, little-endian:
 //! ```text
 //!  0  1  version: 1
 //!  1  3  reserved
-//!  4  4  number of configurations (two while one replaces the other)
+//!  4  4  number of configurations (two during joint consensus)
 //!        each: u32 number of voters, then each voter's id u64
 //!     4  number of nodes, voters and learners
 //!        each: id u64, u32 length of its address, the address
 //! ```
-//! The pool's superblock keeps the last one applied behind the term (8) and index (8) of its entry.
+//! The pool's superblock stores the last applied membership after the term (8) and index (8) of its
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,7 +32,7 @@ use super::runtime::GroupRuntime;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// What an entry carries: a batch of operations, encoded (`cairn_protocol::op`).
+/// An entry's payload: an encoded batch of operations (`cairn_protocol::op`).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch(pub Summed);
 
@@ -77,30 +78,30 @@ pub type Leader = <LeaderId<u64, NodeId> as RaftLeaderId>::Committed;
 pub type RaftLogId = openraft::LogId<Leader>;
 /// openraft's vote.
 pub type RaftVote = Vote<LeaderId<u64, NodeId>>;
-/// What an entry holds.
+/// An entry's payload.
 pub type Payload = EntryPayload<Batch, NodeId, BasicNode>;
 /// An entry.
 pub type Entry = openraft::Entry<Leader, Payload>;
-/// Who is in the group.
+/// A group's membership.
 pub type Membership = openraft::Membership<NodeId, BasicNode>;
-/// Who is in the group since which entry.
+/// A membership and the id of its entry.
 pub type StoredMembership = openraft::StoredMembership<Leader, NodeId, BasicNode>;
 
-/// Where openraft says how it stands.
+/// The receiver of openraft's metrics.
 pub type Metrics =
     openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 
-/// openraft's log id for the log's.
+/// Converts the store's log id to openraft's.
 pub fn raft_id(id: log::LogId) -> RaftLogId {
     RaftLogId::new_term_index(id.term.0, id.index.0)
 }
 
-/// The log's log id for openraft's.
+/// Converts openraft's log id to the store's.
 pub fn store_id(id: RaftLogId) -> log::LogId {
     log::LogId::new(Term(id.leader_id.term), LogIndex(id.index))
 }
 
-/// These voters, each with its address, and nobody else.
+/// Builds a membership of these voters, without learners.
 pub fn voters(nodes: impl IntoIterator<Item = (NodeId, String)>) -> Membership {
     let nodes: BTreeMap<_, _> =
         nodes.into_iter().map(|(node, address)| (node, BasicNode::new(address))).collect();
@@ -134,8 +135,8 @@ fn put_len(out: &mut Vec<u8>, len: usize) {
     out.extend_from_slice(&(len as u32).to_le_bytes());
 }
 
-/// Reads what [`encode_membership`] wrote; None for anything else. Allocates nothing for lengths
-/// that are merely claimed.
+/// Decodes the output of [`encode_membership`], or returns `None`. Does not preallocate from
+/// untrusted lengths.
 pub fn decode_membership(bytes: &[u8]) -> Option<Membership> {
     let mut rest = bytes.strip_prefix(&[VERSION, 0, 0, 0])?;
     let mut configs = Vec::new();
@@ -174,23 +175,23 @@ pub fn decode_applied_membership(bytes: &[u8]) -> Option<StoredMembership> {
     Some(StoredMembership::new(Some(id), decode_membership(rest)?))
 }
 
-/// Who is in the group and where, as far as that is known, by the membership in a pool's superblock.
+/// Returns the members with a known address, from the membership in a pool's superblock.
 pub fn addresses(applied_membership: &[u8]) -> Vec<(NodeId, String)> {
     let stored = decode_applied_membership(applied_membership);
     let nodes = stored.iter().flat_map(|stored| stored.membership().nodes());
     let nodes = nodes.map(|(node, at)| (*node, at.addr.clone()));
-    // A lone node's group knows no address.
+    // A standalone node has no address.
     nodes.filter(|(_, address)| !address.is_empty()).collect()
 }
 
-/// Whether there is nobody in the group but `node`, by the membership in a pool's superblock.
+/// Whether `node` is the only member of the membership in a pool's superblock.
 pub fn is_only_member(node: NodeId, applied_membership: &[u8]) -> bool {
     let stored = decode_applied_membership(applied_membership);
     stored.is_some_and(|stored| stored.membership().nodes().map(|(id, _)| *id).eq([node]))
 }
 
-/// Who votes before and after the change of voters that is under way, if one is: whoever comes or goes
-/// can stand in for nobody who fails meanwhile.
+/// Returns the voters common to both configurations of a joint consensus. A joining or leaving
+/// voter cannot make up for a failed one.
 pub fn lasting_voters(membership: &Membership) -> BTreeSet<NodeId> {
     let sets = membership.get_joint_config().iter().cloned();
     sets.reduce(|before, after| &before & &after).unwrap_or_default()

@@ -1,15 +1,15 @@
-//! The vote of a group's member: which term it is in and whom it voted for, as the log keeps it.
+//! A member's persistent vote: its term and candidate.
 //!
-//! A lone node votes for itself in a new term at each start, so that no two runs ever write
-//! entries of one term and index that differ.
+//! A standalone node votes for itself in a new term at each start, so that two runs never write
+//! different entries with the same term and index.
 //!
 //! ```text
 //!  0  1  version: 1
-//!  1  1  1 when a majority granted it: the voter is the term's leader; else 0
+//!  1  1  1 if a majority granted it, so that the candidate leads the term; else 0
 //!  2  6  reserved
 //!  8  8  term, little-endian
 //! 16  8  the node voted for, little-endian
-//! 24 16  boot of the machine under which it was cast
+//! 24 16  the machine's boot id when the vote was cast
 //! ```
 
 use cairn_protocol::ids::{NodeId, ShardId, Term};
@@ -23,11 +23,11 @@ const BYTES: usize = 40;
 pub struct Vote {
     /// The term it was cast in.
     pub term: Term,
-    /// Whom it was cast for.
+    /// The candidate.
     pub node: NodeId,
     /// Whether a majority granted it, so that `node` leads the term.
     pub committed: bool,
-    /// The boot of the machine, or zeros.
+    /// The machine's boot id, or zeros.
     pub boot_id: [u8; 16],
 }
 
@@ -58,13 +58,12 @@ impl Vote {
     }
 }
 
-/// Whether a member of a group still has what it promised the others: entries that it said were
-/// durable, votes that it gave. It must not come back under its id without them: a majority could
-/// then be one that never was. `is_empty`: it was a voter and nothing lies here. `is_lazy`: entries
-/// were called durable before the medium had them, so that they are gone if the machine went down.
+/// Checks that a member still has its votes and acknowledged entries. Rejoining under its id
+/// without them could produce a false majority. `is_empty`: it was a voter and has no data.
+/// `is_lazy`: it acknowledged entries before syncing, so a reboot may have lost them.
 ///
 /// # Errors
-/// What it has lost, and what to do.
+/// A message with the loss and the remedy.
 pub fn check_kept(
     is_empty: bool,
     vote: Option<Vote>,
@@ -91,15 +90,14 @@ pub fn check_kept(
     Ok(())
 }
 
-/// Has the vote that the log keeps say that the node runs under this boot of the machine: from here on
-/// it is the one that must not end without its knowing.
+/// Rewrites the stored vote with the current boot id, so that the next reboot is detected.
 ///
 /// # Errors
-/// The log could not be synced, where others will count on what it has not.
+/// A lazily synced log could not be flushed.
 pub fn cast_again(log: &Log, shard: ShardId, boot_id: [u8; 16]) -> Result<(), String> {
     let vote = log.vote(shard).as_deref().and_then(Vote::decode);
     let Some(vote) = vote.filter(|vote| vote.boot_id != boot_id) else { return Ok(()) };
-    // Whoever waits for what follows it waits for this too.
+    // Any later durable write also covers this one.
     log.save_vote(shard, &Vote { boot_id, ..vote }.encode(), Box::new(drop));
     if log.is_lazy() {
         log.flush().map_err(|error| error.to_string())?;

@@ -1,8 +1,9 @@
-//! The way of a client that waits for a key: it stands in line where the shard is led, on whichever node that is.
+//! Routing of blocking commands: a blocked client joins the wait queue at its shard's leader, on
+//! any node.
 //!
-//! Who gets what is agreed on in the log, and each replica keeps it until the client's node has it. So a leader that
-//! dies takes nothing along: its successor says what was found for whom, and whoever got nothing stands in line
-//! there.
+//! Deliveries are committed through the log, and every replica keeps them until the client's node
+//! has them. A leader failure therefore loses nothing: the successor reports past deliveries, and
+//! unserved clients queue there again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,22 +32,23 @@ use crate::shard::waiters::hand_over::Addressee;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::{CallError, Class};
 
-/// Between two looks for a leader, at first and at most: all who wait look at the same time.
+/// Initial and maximum delay between searches for a leader. All blocked clients search at the same
+/// time.
 const PAUSE: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// For so long at most a node is waited for that is to tell what was found.
+/// Maximum timeout of a request for deliveries.
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// A client that waits, and for what.
+/// The client of a blocking command.
 pub struct Asked<'a> {
     /// Its connection.
     pub session: u64,
-    /// What it speaks.
+    /// Its RESP version.
     pub proto: Proto,
-    /// It wants to wait no longer. Who sets this has the wait polled.
+    /// Set to cancel the wait. The setter must then poll the future.
     pub leaves: &'a AtomicBool,
-    /// The calling thread's.
+    /// The calling thread's counters.
     pub stats: &'a Stats,
 }
 
@@ -55,34 +57,34 @@ pub struct Asked<'a> {
 pub enum Waited {
     /// With the reply to the client's operation.
     Served(Bytes),
-    /// Nothing had come when the client wanted to wait no longer.
+    /// Cancelled before anything was delivered.
     Left,
-    /// Another shard has its keys by now: this is what it waits for there.
+    /// The keys migrated to another shard. Holds the operation to retry there.
     Elsewhere(Vec<u8>),
-    /// Nobody can serve it, for this reason.
+    /// Failed with this error.
     Refused(String),
 }
 
-/// What came of one leader.
+/// The outcome of waiting at one leader.
 enum Tried {
     /// The wait is over.
     Over(Waited),
-    /// Something was found.
+    /// A delivery arrived.
     Found(Found),
-    /// It leads no more, though the client stood in line with it, and had found nothing.
+    /// The client left this leader's queue without a delivery, as after a leader change.
     Dismissed,
-    /// It could not be asked, or would not have it.
+    /// The node was unreachable or rejected the request.
     NotTaken,
-    /// The leader had no room for the request.
+    /// The leader is overloaded.
     Busy,
 }
 
 impl RemoteShard {
-    /// Has the encoded operation `op` tried until it finds something, or its client leaves. `on_wait` is called when
-    /// it has found nothing, and the client stands in line.
+    /// Blocks on the encoded operation `op` until it is served or cancelled. Calls `on_wait` once
+    /// the client is queued.
     ///
     /// # Errors
-    /// [`Lost`]: something may have been found for it, and nobody here will know.
+    /// [`Lost`]: a delivery may have been made, but its outcome is unknown.
     pub async fn wait_for_key(
         &self,
         mut op: Vec<u8>,
@@ -120,7 +122,8 @@ impl RemoteShard {
                 Tried::Found(Found::Reply(reply)) => return Ok(Waited::Served(reply)),
                 Tried::Found(Found::Elsewhere) => return Ok(Waited::Elsewhere(op)),
                 Tried::Dismissed if !asked.leaves.load(Ordering::Relaxed) => {
-                    // A leader that is handing over dismisses at once, and its thread has other clients.
+                    // A leader in a leadership transfer dismisses immediately, so avoid spinning on
+                    // its thread.
                     line.rest(PAUSE).await;
                     (patience, pause) = (line.search(), PAUSE);
                 }
@@ -144,13 +147,13 @@ impl RemoteShard {
         Ok(Waited::Left)
     }
 
-    /// The last entry that this node's replica has applied, if it has one: what is found for a client that comes now
-    /// comes behind it.
+    /// Returns the local replica's applied index, or 0. Any delivery to a new client comes after
+    /// it.
     fn applied_here(&self) -> LogIndex {
         self.here().map_or(LogIndex(0), |here| here.replica().applied())
     }
 
-    /// With this node as the leader.
+    /// Waits at the local leader.
     async fn wait_here(
         &self,
         here: &Arc<Router>,
@@ -179,7 +182,7 @@ impl RemoteShard {
         })
     }
 
-    /// With another node as the leader.
+    /// Waits at a remote leader.
     async fn wait_there(
         &self,
         leader: NodeId,
@@ -237,7 +240,8 @@ impl RemoteShard {
         }
     }
 
-    /// Has a client stand in no line any more, and finds out what was found for it, from whoever leads by now.
+    /// Withdraws a client from the queue, and asks the current leader whether anything was
+    /// delivered.
     async fn learn(&self, wait: &Begun<'_>) -> Result<Tried, Lost> {
         let (line, mut pause) = (self.line(), PAUSE);
         let (start, mut longest) = (line.now(), HOLD + line.farewell());
@@ -245,9 +249,9 @@ impl RemoteShard {
             let leader = self.likely_leader();
             let ask = Ask::Withdraw { wait: wait.number(), since: self.waits.since(wait) };
             let said = self.ask_for_waits(leader, ask, longest).await;
-            // One that is late may be busy, or have to wait for what is on its way.
+            // A slow leader may be busy or waiting for entries in flight.
             longest = LONGEST.min(longest * 2);
-            // What another node has told meanwhile is kept by none.
+            // A result received meanwhile takes precedence: the replicas no longer keep it.
             match (wait.take_end(), said) {
                 (Some(Heard::Found(found)), _) => return Ok(Tried::Found(found)),
                 (Some(Heard::Dismissed), _) => return Ok(Tried::Dismissed),
@@ -263,13 +267,13 @@ impl RemoteShard {
                             }
                             return Ok(Tried::Found(found));
                         }
-                        // It is asked again.
+                        // Retry.
                         (Err(_), 1) => {}
                         _ => return Err(Lost),
                     }
                 }
                 (None, Ok(Forwarded::NotLeader { leader: known })) => self.pass_over(leader, known),
-                // One of an older build kept nothing. Another may know.
+                // An older build keeps no deliveries. Another node may have them.
                 (None, _) => self.pass_over(leader, None),
             }
             if line.now() - start > line.patience() {
@@ -280,7 +284,7 @@ impl RemoteShard {
         }
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the presumed leader.
     fn likely_leader(&self) -> NodeId {
         let here = self.here();
         match here.as_ref().map(|here| here.replica().role()) {
@@ -290,7 +294,7 @@ impl RemoteShard {
         }
     }
 
-    /// Asks a node about clients that wait, this one too.
+    /// Sends a request about blocked clients to `node`, which may be this node.
     async fn ask_for_waits(
         &self,
         node: NodeId,
@@ -310,7 +314,7 @@ impl RemoteShard {
         }
     }
 
-    /// Whether a node's build keeps what is found for clients of others; None if it cannot be asked.
+    /// Whether a node's build keeps deliveries for remote clients; `None` if it is unreachable.
     async fn keeps_deliveries(&self, node: NodeId) -> Option<bool> {
         if self.known.load(Ordering::Relaxed) == node.0 && node.0 != 0 {
             return Some(true);
@@ -332,7 +336,7 @@ impl RemoteShard {
         None
     }
 
-    /// The leader's build has no line for clients of this one: it is asked again and again.
+    /// Polls a leader whose build cannot queue remote clients.
     async fn try_again(
         &self,
         op: &[u8],
@@ -362,10 +366,10 @@ impl RemoteShard {
         Ok(Tried::Dismissed)
     }
 
-    /// Asks for ever what was found for clients of this node that stand in line at another.
+    /// Long-polls forever for deliveries to local clients that are queued at another node.
     pub async fn hear_of_waits(self: Arc<Self>) {
         let (mut pause, shortest) = (PAUSE, HOLD + self.line().farewell());
-        // One that is late may be busy: it has more time then.
+        // The timeout grows after each expiry, since the leader may be busy.
         let mut longest = shortest;
         loop {
             let (wait, received, line) = self.waits.standing().await;
@@ -408,7 +412,7 @@ impl RemoteShard {
 }
 
 impl Router {
-    /// Has a client of this node stand in line, until something is found for it or it leaves.
+    /// Queues a local client until it is served or cancels.
     async fn stand_in_line(
         &self,
         waiter: &Arc<Waiter>,
@@ -427,7 +431,7 @@ impl Router {
             return Ok(end);
         }
         self.replica.waiters.leave(waiter);
-        // Something may be on its way to it: then it gets that.
+        // A delivery may be in flight, and the client must still get it.
         self.in_time(waiter.end()).await
     }
 }

@@ -1,4 +1,5 @@
-//! Whoever has batches executed by a shard, one after the other: a connection, or the node itself.
+//! A handle through which a connection, or the node itself, executes batches on a shard in
+//! sequence.
 
 use std::sync::Arc;
 
@@ -14,26 +15,26 @@ use crate::shard::batch::staged::stage_id;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
-/// The shard that they go to.
+/// The target shard.
 enum To<'a> {
-    /// One that this node has a replica of.
+    /// A shard with a local replica.
     Here(&'a Arc<Router>),
     Any(&'a Way),
 }
 
-/// What somebody hands in again and again, and its way to wherever the shard is led.
+/// A reusable submission and the route to its shard's leader.
 pub struct ShardClient<'a> {
     to: To<'a>,
     /// The client's connection.
     session: u64,
-    /// The calling thread's.
+    /// The calling thread's counters.
     stats: &'a Stats,
     submission: &'a mut Arc<Submission>,
     lost: bool,
 }
 
 impl<'a> ShardClient<'a> {
-    /// For the client `session`; 0 is the node itself.
+    /// Creates a client of a local shard. `session` 0 is the node itself.
     pub fn new(
         router: &'a Arc<Router>,
         session: u64,
@@ -43,7 +44,7 @@ impl<'a> ShardClient<'a> {
         ShardClient { to: To::Here(router), session, stats, submission, lost: false }
     }
 
-    /// The same, wherever the shard lies.
+    /// Creates a client of a local or remote shard.
     pub fn to(
         way: &'a Way,
         session: u64,
@@ -61,17 +62,17 @@ impl<'a> ShardClient<'a> {
         }
     }
 
-    /// The same for work in the background, which is done only where there is one.
+    /// Returns the local replica, which background work always has.
     pub fn replica(&self) -> &'a Arc<Replica> {
         self.local().expect("the node works on its own replicas")
     }
 
-    /// The batch, before it is handed in and once it is answered.
+    /// Locks the batch, to fill it or take its replies.
     pub fn batch(&self) -> MutexGuard<'_, Batch> {
         self.submission.batch()
     }
 
-    /// Names the operations of a batch that is about to be staged: afterwards they cannot be changed.
+    /// Assigns dedup ids to a batch before it is staged, after which it cannot change.
     pub(super) fn name(&self, batch: &mut Batch) {
         self.near().name(batch, true);
     }
@@ -88,8 +89,8 @@ impl<'a> ShardClient<'a> {
         }
     }
 
-    /// Has the batch executed. Once one is lost nothing more is, and batches come back empty: what
-    /// stayed in one would be executed for whoever uses it next.
+    /// Executes the batch. After an unknown outcome, later batches are discarded, so that their
+    /// commands do not run for the submission's next user.
     pub async fn run(&mut self) {
         if self.lost {
             *self.submission = Submission::new();
@@ -102,7 +103,7 @@ impl<'a> ShardClient<'a> {
         self.lost = ran.is_err();
     }
 
-    /// Has the leader read something of the hidden database, by one command for each of these arguments.
+    /// Reads the hidden database at the leader, with one `command` per argument list.
     pub async fn read_hidden(
         &mut self,
         command: CommandId,
@@ -127,7 +128,7 @@ impl<'a> ShardClient<'a> {
         (values.len() == arguments.len()).then_some(values)
     }
 
-    /// Whether a batch was lost.
+    /// Whether a batch's outcome is unknown.
     pub fn is_lost(&self) -> bool {
         self.lost
     }

@@ -1,4 +1,5 @@
-//! Tells other nodes what happens to keys of a shard that is led here, and asks other nodes the same.
+//! The key event feed between nodes: served by a shard's leader, and polled by nodes without a
+//! replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,37 +19,35 @@ use crate::shard::batch::answer::{Answer, Part};
 use crate::shard::replica::{Reading, decode_happening};
 use crate::transport::Class;
 
-/// A node that asks is answered after so long though nothing has happened: before it wonders whether this one is
-/// there.
+/// How long a long poll is held without events. Shorter than the caller's liveness check.
 const HOLD: Duration = Duration::from_millis(150);
-/// How often a leader looks meanwhile whether it still is one.
+/// Interval between leadership checks during a long poll.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// News of a shard's keys.
+/// A page of a shard's key events.
 #[derive(Debug)]
 pub struct Heard {
-    /// It begins with what comes next, whatever was heard before.
+    /// The feed restarted, and does not continue from earlier pages.
     pub is_new: bool,
-    /// The entry behind which nothing is left out.
+    /// The page has all events after this entry.
     pub since: LogIndex,
-    /// The last entry that it tells of.
+    /// The last entry covered.
     pub upto: LogIndex,
-    /// In order.
+    /// The events, in order.
     pub happenings: Vec<Noted>,
 }
 
-/// Why it is not known what has happened.
+/// Why a poll of the feed failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unheard {
-    /// Another node is to be asked, or the same again.
+    /// Transient: retry at this or another node.
     Soon,
-    /// The leader is of a build that cannot tell.
+    /// The leader's build has no feed.
     Older,
 }
 
 impl Router {
-    /// Tells `from` what happens, once there is something. A replica that does not lead only takes note of what
-    /// is to be told.
+    /// Serves a long poll for events. A follower only records which events to retain.
     pub(super) async fn tell_happenings(
         &self,
         from: NodeId,
@@ -60,7 +59,7 @@ impl Router {
         let reading = replica.note_reader(from, classes, upto);
         // An index that is known from before a crash may since have been given to another entry.
         let upto = upto.filter(|_| reading != Reading::New);
-        // A node that has just begun is answered at once: its clients wait until it hears.
+        // A new reader is answered immediately, because its clients wait for the first page.
         let mut is_due = reading != Reading::Same || upto.is_none();
         let until = self.now() + HOLD;
         loop {
@@ -84,8 +83,7 @@ impl Router {
 }
 
 impl RemoteShard {
-    /// Asks for events of these kinds behind the entry `upto`; None: from now on. The answer comes as soon as
-    /// there is one, and after a moment anyway.
+    /// Long-polls for events of `classes` after the entry `upto`, or from now on if that is `None`.
     ///
     /// # Errors
     /// [`Unheard`].
@@ -116,12 +114,12 @@ impl RemoteShard {
         heard.ok_or(Unheard::Soon)
     }
 
-    /// Has the replicas that do not lead keep the same, for when one of them does.
+    /// Asks the followers to retain the same events, in case of a failover.
     pub async fn have_kept(self: Arc<Self>, classes: EventClasses, upto: LogIndex) {
         let (leader, line) = (self.leader(), self.line());
         let others = self.nodes().into_iter().filter(|node| *node != leader);
         let ask = || Ask::Feed { classes: classes.bits(), upto: Some(upto) };
-        // Where that fails, some may be missing when that node leads, and is known to be.
+        // If this fails, a later gap in the feed is detected.
         join_all(others.map(|node| line.send(node, Class::Messages, ask()))).await;
     }
 }

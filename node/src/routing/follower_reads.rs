@@ -1,6 +1,6 @@
-//! Fresh reads at a follower. The clients of a thread share one question a turn to each leading node, for all its
-//! shards. A question is sent after their reads have arrived, and serves no later ones. Whatever goes wrong, the reads
-//! are forwarded instead.
+//! Linearizable follower reads (ReadIndex). In each turn, a thread's clients share one request per
+//! leader node, for all its shards. A request covers only reads that arrived before it was sent. On
+//! any failure the reads are forwarded.
 
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,7 +27,7 @@ use crate::shard::replica::{Asking, Replica};
 use crate::shard::turn::let_others_go_first;
 use crate::transport::{BoxFuture, Class};
 
-/// A shard without a lease holds the answer for others up for so long at most.
+/// How long a shard without a lease may delay the reply for the other shards.
 const TOLD_WITHIN: Duration = Duration::from_millis(20);
 
 /// The answer for each replica; None where its reads are to be forwarded.
@@ -35,7 +35,7 @@ type Answers = Arc<[(Asking, Option<ReadIndex>)]>;
 
 #[derive(Debug)]
 struct Question {
-    /// The asking node: in a simulation a thread has many.
+    /// The requesting node. In a simulation, one thread runs many.
     from: NodeId,
     to: NodeId,
     replicas: Mutex<Vec<Arc<Replica>>>,
@@ -43,12 +43,12 @@ struct Question {
 }
 
 thread_local! {
-    /// The questions of this turn.
+    /// The requests of this turn.
     static OPEN: RefCell<Vec<Weak<Question>>> = RefCell::default();
 }
 
 impl Question {
-    /// This thread's question that is not sent yet.
+    /// Returns this thread's unsent request to `to`, creating it if needed.
     fn open(from: NodeId, to: NodeId) -> Arc<Question> {
         OPEN.with_borrow_mut(|open| {
             open.retain(|it| it.upgrade().is_some_and(|it| it.sent.get().is_none()));
@@ -68,7 +68,7 @@ impl Question {
     }
 }
 
-/// Asks a node about the shards of these replicas, and waits a moment for them to apply what it says.
+/// Requests the read indexes for these replicas, and waits briefly until they are applied.
 async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
     let Some(near) = replicas.first().cloned() else { return Arc::new([]) };
     let line = Line { near: &near, shard: ShardId::FIRST };
@@ -91,7 +91,7 @@ async fn ask(leader: NodeId, replicas: Vec<Arc<Replica>>) -> Answers {
     join_all(each).await.into()
 }
 
-/// Brings a replica to the state of an answer. It waits no longer than forwarding would take from here on.
+/// Waits until a replica has applied its read index, but no longer than forwarding would take.
 async fn reach(
     asking: Asking,
     leader: NodeId,
@@ -118,12 +118,13 @@ async fn reach(
     (asking, answer)
 }
 
-/// The questions for the reads that one client has at hand. Their replicas put commits off until this is cleared.
+/// The read index requests for one client's pending reads. Their replicas defer commits until this
+/// is cleared.
 #[derive(Debug, Default)]
 pub struct ReadIndexes(Vec<Arc<Question>>);
 
 impl ReadIndexes {
-    /// Has `leader` asked about a replica's shard, too.
+    /// Adds a replica's shard to the request to `leader`.
     pub fn add(&mut self, replica: &Arc<Replica>, leader: NodeId) {
         let Some(transport) = replica.transport() else { return };
         let at = self.0.iter().position(|question| question.to == leader).unwrap_or_else(|| {
@@ -136,12 +137,12 @@ impl ReadIndexes {
         }
     }
 
-    /// Whether nothing is asked.
+    /// Whether there are no requests.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Sends the questions at the end of this turn, and waits for their answers.
+    /// Sends the requests at the end of this turn and awaits the replies.
     pub async fn ask(&self) {
         let_others_go_first().await;
         match &self.0[..] {
@@ -150,7 +151,8 @@ impl ReadIndexes {
         }
     }
 
-    /// The leader's time, if the replica has reached its answer. A read counts if [`is_confirmed`] says so afterwards.
+    /// Returns the leader's time if the replica has reached its read index. Check [`is_confirmed`]
+    /// after reading.
     pub fn now_ms(&self, replica: &Replica) -> Option<u64> {
         let answered = self.0.iter().filter_map(|question| question.sent.get()?.peek());
         let mut all = answered.flat_map(|answers| answers.iter());
@@ -158,7 +160,7 @@ impl ReadIndexes {
         answer.map(|answer| answer.now_ms)
     }
 
-    /// Forgets the answers: they are too old for a read that has to see anything later.
+    /// Discards the read indexes, which are not valid for later reads.
     #[inline]
     pub fn clear(&mut self) {
         self.0.clear();
@@ -203,10 +205,11 @@ impl Router {
         let touch = submission.batch().touch();
         submission.batch().set_touch(reported(touch));
         let start = self.now();
-        // The leader's pool may lack damage that this one has.
+        // On an error, forward: the corruption may be local to this pool.
         let is_read = self.try_reads(submission, Some(now_ms), stats).await.is_ok();
         submission.batch().set_touch(touch);
-        // Several long replies would be copied for a slow client. The leader hands them out as they are taken.
+        // Several large replies would have to be copied for a slow client, whereas the leader
+        // streams them.
         let is_too_long = submission.batch().deferred_count() > 1;
         if !is_read || is_too_long || !is_confirmed(replica) {
             submission.batch().unanswer();

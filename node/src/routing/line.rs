@@ -1,4 +1,4 @@
-//! What is asked of other nodes about a shard, whether this node has a replica of it or not.
+//! Sends requests about a shard to other nodes, with or without a local replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,38 +16,38 @@ use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
 use crate::transport::{Call, CallError, Class};
 
-/// For so long a batch looks for a leader, and waits for what one has accepted. When there has been
-/// none for so long it is not looked for again.
+/// How long a batch searches for a leader, and waits once a leader has accepted it. After this long
+/// without a leader, batches fail immediately.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// For so long a node tries to learn what became of a batch. Receipts are kept far longer.
+/// How long a node tries to resolve an unknown outcome. Dedup records are kept much longer.
 const DOUBT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(3);
-/// A client's command may take so long. Its caller stops waiting sooner if the leader is gone.
+/// Timeout of a client's command. The caller stops waiting sooner if the leader is gone.
 const LONG_COMMAND: Duration = Duration::from_secs(24 * 3600);
-/// How long a node that does not lead any more has to say that it is still there.
+/// Timeout of a liveness probe to a former leader.
 const FAREWELL: Duration = Duration::from_millis(300);
-/// How often somebody who is slow to take an answer has the rest of it kept on.
+/// Interval between keepalives for the unread rest of a reply.
 const KEEP_ON: Duration = Duration::from_secs(8);
-/// Of a long answer so much is fetched before any of it is sent to the client.
+/// Bytes of a large reply that are fetched before any is sent to the client.
 const WHOLE_BYTES: usize = 64 << 20;
 
-/// The refusal for a batch that its leader had no room for in time.
+/// The error for a batch that timed out because its leader was overloaded.
 pub(super) const LEADER_BUSY: &str =
     "TRYAGAIN the node that leads this shard has too much to do: send the command again";
 
 /// Why an attempt ended without replies.
 pub(super) enum Again {
-    /// It was not executed, and another try would end like this one.
+    /// Not executed, and a retry would fail too.
     Never(String),
-    /// It may be tried again.
+    /// Safe to retry.
     Soon,
-    /// The same, but not at once: too much is on its way to the leader already.
+    /// Safe to retry after a backoff: too much is in flight to the leader.
     Full,
     /// It may have been executed.
     Unknown,
 }
 
-/// The time for which a batch is tried.
+/// The deadline for retrying a batch.
 pub(super) struct Patience {
     until: Instant,
     looked: Instant,
@@ -59,7 +59,8 @@ impl Patience {
         Patience { until: now + lasts, looked: now, has_grace: true }
     }
 
-    /// Whether it has run out. A node that has stood still meanwhile gets a moment to find the leader.
+    /// Whether the deadline has passed. A node that was paused gets one grace period to find the
+    /// leader.
     pub fn is_over(&mut self, now: Instant) -> bool {
         let has_stood = now - std::mem::replace(&mut self.looked, now) > GRACE;
         if has_stood && now + GRACE > self.until && std::mem::take(&mut self.has_grace) {
@@ -69,12 +70,12 @@ impl Patience {
     }
 }
 
-/// The way to other nodes, for one shard.
+/// Sends one shard's requests to other nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Line<'a> {
-    /// A replica of this node's, of that shard or of another: it knows the other nodes, and the time.
+    /// Any local replica, which provides the transport and the clock.
     pub near: &'a Arc<Replica>,
-    /// The shard that is spoken of.
+    /// The target shard.
     pub shard: ShardId,
 }
 
@@ -87,17 +88,17 @@ impl Line<'_> {
         self.near.executor().rest(duration).await;
     }
 
-    /// How long a batch looks for a leader, and waits for what one has accepted.
+    /// Returns the request timeout, scaled to the round-trip time.
     pub fn patience(&self) -> Duration {
         self.near.timeouts().allow(PATIENCE, 6)
     }
 
-    /// The patience with a search for the leader that begins now.
+    /// Starts the deadline for finding the leader.
     pub fn search(&self) -> Patience {
         Patience::new(self.now(), self.patience())
     }
 
-    /// The patience with a batch that is in doubt from now on.
+    /// Starts the deadline for resolving an unknown outcome.
     pub fn doubt(&self) -> Patience {
         Patience::new(self.now(), DOUBT.max(self.patience()))
     }
@@ -106,7 +107,7 @@ impl Line<'_> {
         self.near.timeouts().allow(FAREWELL, 2)
     }
 
-    /// Whether a node has said that it knows a feature.
+    /// Whether a node has advertised a feature.
     pub fn has_feature(&self, node: NodeId, feature: u64) -> bool {
         self.near.transport().is_some_and(|transport| transport.has_feature(node, feature))
     }
@@ -135,7 +136,7 @@ impl Line<'_> {
 
     /// Whether a node answers at all.
     pub async fn still_answers(&self, node: NodeId) -> bool {
-        // Whatever it says to that: no client has this number.
+        // A no-op, since no client has session 0. Any reply counts.
         let asked = self.send(node, Class::Heartbeat, Ask::Forget { session: 0 });
         tokio::select! {
             biased;
@@ -144,7 +145,7 @@ impl Line<'_> {
         }
     }
 
-    /// Takes what came of a batch that `node` was asked to execute, into the batch.
+    /// Stores `node`'s reply to a forwarded batch in that batch.
     pub async fn take(
         &self,
         node: NodeId,
@@ -153,7 +154,7 @@ impl Line<'_> {
         forwarded: Forwarded,
     ) -> Result<(), Again> {
         let Forwarded::Done { count, flags, payload } = forwarded else { return Err(Again::Soon) };
-        // The replies of a transaction are told apart before any is sent.
+        // A transaction's replies must be split before any is sent.
         let most = if is_alone { usize::MAX } else { WHOLE_BYTES };
         let (payload, rest) = match flags & MORE {
             0 => (payload, None),
@@ -171,7 +172,7 @@ impl Line<'_> {
         Ok(())
     }
 
-    /// All that `node` answers, of which it has sent this.
+    /// Returns the complete reply that starts with the chunk `first`.
     pub async fn whole(&self, node: NodeId, flags: u32, first: Bytes) -> Result<Bytes, CallError> {
         match flags & MORE {
             0 => Ok(first),
@@ -179,8 +180,8 @@ impl Line<'_> {
         }
     }
 
-    /// A long answer, of which `node` has sent the first piece: the whole of it, or about `most`
-    /// bytes and where the rest is.
+    /// Fetches a large reply after its first chunk. Stops at about `most` bytes and returns a
+    /// ticket for the rest.
     async fn fetch(
         &self,
         node: NodeId,
@@ -199,7 +200,7 @@ impl Line<'_> {
         Ok((whole.into(), rest))
     }
 
-    /// The next piece of what another node keeps, and where the rest is.
+    /// Fetches a reply's next chunk, and the ticket for the rest.
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
         let Ticket { node, number } = from;
         let next = self.send(node, Class::Snapshot, Ask::NextPiece { ticket: number }).await?;
@@ -209,16 +210,16 @@ impl Line<'_> {
         split_piece(node, payload, flags)
     }
 
-    /// After a while, has another node keep on what is there of an answer.
+    /// Sleeps, then sends a keepalive for the rest of a reply.
     pub async fn keep_wanting(&self, rest: Ticket) {
         self.rest(KEEP_ON).await;
         let Ticket { node, number } = rest;
-        // Whether it still has it shows when it is fetched.
+        // A failure surfaces at the next fetch.
         let _ = self.send(node, Class::Snapshot, Ask::KeepPiece { ticket: number }).await;
     }
 
-    /// The request for a batch, whether it only reads, and whether it is a transaction alone. A batch that is
-    /// soon answered may travel with others.
+    /// Builds the request for a batch. Also returns whether it is read-only, and whether it is a
+    /// single transaction. A small batch may be coalesced with others.
     pub fn pack(&self, submission: &Submission, session: u64) -> (Ask, (bool, bool)) {
         let mut batch = submission.batch();
         self.near.name(&mut batch, false);
@@ -232,7 +233,7 @@ impl Line<'_> {
     }
 }
 
-/// Whether, and how, something may be asked again that failed so.
+/// Classifies a failed call by whether it can be retried.
 pub(super) fn why_failed(error: &CallError, is_read: bool) -> Again {
     match error {
         CallError::TooLong { .. } => Again::Never(
@@ -260,13 +261,12 @@ pub(super) fn why_failed(error: &CallError, is_read: bool) -> Again {
     }
 }
 
-/// The same of the rest of an answer. What it answers has been executed, whether the question for the
-/// rest was heard or not.
+/// Classifies a failure to fetch the rest of a reply. The batch itself has been executed.
 fn why_cut_off(error: &CallError, is_read: bool) -> Again {
     if is_read { why_failed(error, true) } else { Again::Unknown }
 }
 
-/// A piece's bytes, and where the rest is.
+/// Splits a chunk into its bytes and the ticket for the rest.
 fn split_piece(
     node: NodeId,
     piece: Bytes,

@@ -1,14 +1,16 @@
-//! The way of a client's batch to the leader of its shard, here or on another node, and of the replies
-//! back.
+//! Routes a client's batch to its shard's leader, local or remote, and the replies back.
 //!
-//! [`Shards`] knows the way to each shard, and which has which keys. A [`client::ShardClient`] hands batches to a
-//! [`router::Router`], which has them executed where the shard is led; [`blocking`] has clients wait there.
-//! [`repeat`] sends again what may have been executed. [`follower_reads`] saves reads the way to the leader.
-//! [`together`] sends the short ones of several clients at once, [`serve`] answers what other nodes forward,
-//! [`serve_waits`] has their clients wait, [`feed`] tells them what happens to keys, [`remote_watch`] remembers what
-//! their clients watch, [`reply_parts`] keeps what of a reply is too long for one message.
-//! [`several`] asks several shards at once and makes one answer of theirs. [`uses`] has the log learn of a
-//! database's use before it is read. [`voters`] asks a leader whose votes count.
+//! [`Shards`] has the route to each shard and the key ownership. A [`client::ShardClient`] passes
+//! batches to a [`router::Router`], which executes them at the leader; [`blocking`] blocks clients
+//! there. [`repeat`] retries batches whose outcome is unknown. [`follower_reads`] serves
+//! linearizable reads locally. [`together`] coalesces the small batches of several clients.
+//!
+//! For other nodes, [`serve`] executes forwarded requests, [`serve_waits`] blocks their clients,
+//! [`feed`] streams key events, [`remote_watch`] tracks WATCHed keys and [`reply_parts`] holds
+//! replies too large for one message.
+//!
+//! [`several`] fans a command out to several shards and merges the replies. [`uses`] logs a
+//! database's access before it is read. [`voters`] asks a leader for its voters.
 
 pub mod blocking;
 pub mod client;

@@ -1,4 +1,4 @@
-//! The numbers of names that a node knows without asking: from its own replicas, or from recent answers.
+//! Resolves database names to numbers locally, from a replica or a cache.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -9,12 +9,13 @@ use parking_lot::RwLock;
 
 use crate::shard::replica::Replica;
 
-/// For so long a node goes by a number that it has found. The rest of the number's time is for commands on their way.
+/// How long a resolved number is trusted. The rest of its reuse delay covers commands in flight.
 pub const TRUSTED: Duration = Duration::from_millis(VACANT_MS / 5);
-/// Answers that a node keeps. Beyond that it begins anew.
+/// Cache capacity. A full cache is cleared.
 const ANSWERS_MAX: usize = 50_000;
 
-/// The number of a name in a replica that is recent enough. It never waits, for the caller may hold a shard's lock.
+/// Resolves a name in a replica that is recent enough. Never blocks, since the caller may hold a
+/// shard's lock.
 pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
     let (is_fresh, engine) = (replica.lease().is_some(), replica.try_read_beside()?);
     let age = || Duration::from_millis(replica.wall_ms().abs_diff(engine.store().clock_ms()));
@@ -26,7 +27,7 @@ pub fn in_replica(replica: &Replica, name: &[u8]) -> Option<u64> {
     (!entry.is_vacant && engine.has(entry.db, b"")).then_some(entry.db.0)
 }
 
-/// The numbers that leaders have answered, each with the time of its question.
+/// Database numbers resolved by leaders, each with its request time.
 #[derive(Debug, Default)]
 pub struct NameCache(RwLock<HashMap<Vec<u8>, (u64, Instant)>>);
 
@@ -36,7 +37,7 @@ impl NameCache {
         self.0.read().get(name).filter(|(_, asked)| asked.elapsed() < TRUSTED).map(|(db, _)| *db)
     }
 
-    /// Keeps an answer.
+    /// Caches a resolved name.
     pub fn put(&self, name: &[u8], db: u64, asked: Instant) {
         let mut answers = self.0.write();
         if answers.len() >= ANSWERS_MAX {
@@ -45,7 +46,7 @@ impl NameCache {
         answers.insert(name.to_vec(), (db, asked));
     }
 
-    /// Frees the answers that are too old.
+    /// Drops expired entries.
     pub fn drop_old(&self) {
         self.0.write().retain(|_, (_, asked)| asked.elapsed() < TRUSTED);
     }

@@ -1,4 +1,4 @@
-//! A leader and its followers tell each other which keys were read, since no read is in the log.
+//! Exchanges key access metadata between leader and followers, since reads are not logged.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use cairn_protocol::cluster::message::Forwarded;
 use super::router::Router;
 use crate::shard::replica::Role;
 
-/// The clocks of two members may differ by that.
+/// Maximum clock skew between two members.
 const CLOCKS_MS: u64 = 2000;
-/// Uses in one report: the leader counts them in some tenths of a millisecond.
+/// Accesses per report. The leader processes them in a fraction of a millisecond.
 const USES_AT_ONCE: usize = 8192;
 
 impl Router {
@@ -21,7 +21,7 @@ impl Router {
         Arc::clone(self.replica.read().recency())
     }
 
-    /// Tells the leader of the keys that were read here in its place. A report that fails is not repeated.
+    /// Reports the keys of follower reads to the leader. Failures are not retried.
     pub async fn report_uses(&self) {
         let _alone = self.reporting.lock().await;
         let uses = self.recency().await.take_unreported();
@@ -44,8 +44,8 @@ impl Router {
         Forwarded::Done { count: 0, flags: RECENCY, payload: payload.into() }
     }
 
-    /// Learns the uses from `since_ms` on, and returns the leader's time up to which all are known. None if this replica
-    /// does not follow, or its leader does not tell.
+    /// Fetches the accesses since `since_ms`, and returns the leader's time up to which they are
+    /// complete. `None` if this replica is no follower or the request fails.
     pub async fn learn_recency(&self, since_ms: u64) -> Option<u64> {
         let Role::Follower(Some(leader)) = self.replica.role() else { return None };
         // A time in the future is from a clock that was set back since.

@@ -1,7 +1,7 @@
-//! The way to a shard that this node has no replica of.
+//! The route to a shard without a local replica.
 //!
-//! The nodes that have one know the leader; it is found by asking them, and remembered. Replicas move while
-//! clients wait: so there is one of these for a shard for as long as the node runs, and it is told where they are.
+//! The leader is found by asking the replicas' nodes, and cached. Replicas can move while clients
+//! wait, so each shard has one such route for the node's lifetime, which is updated in place.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,25 +24,25 @@ use crate::shard::batch::{Submission, Ticket};
 use crate::shard::replica::Replica;
 use crate::transport::{CallError, Class};
 
-/// Between two attempts, at first and at most.
+/// Initial and maximum retry delay.
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How often somebody who waits for an answer looks whether the node that owes it is there.
+/// Interval between liveness checks while a reply is pending.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A shard as clients of a node reach it that has no replica of it.
+/// The route to a shard without a local replica.
 #[derive(Debug)]
 pub struct RemoteShard {
     shard: ShardId,
     /// This node's replica of the first shard, which all nodes have.
     pub(super) near: Arc<Replica>,
     places: RwLock<Places>,
-    /// The one that is asked first.
+    /// The presumed leader, which is asked first.
     asked: AtomicU64,
     limit: ForwardLimit,
-    /// Clients of this node that wait for its keys.
+    /// Local clients blocked on its keys.
     pub(super) waits: RemoteWaits,
-    /// The last node that said that its build keeps what is found for them.
+    /// The last node known to keep deliveries for remote clients.
     pub(super) known: AtomicU64,
 }
 
@@ -51,19 +51,19 @@ pub struct RemoteShard {
 struct Places {
     /// The nodes that have one, or are to have one.
     nodes: Vec<NodeId>,
-    /// The way to this node's, once it has one.
+    /// The router of the local replica, once there is one.
     here: Weak<Router>,
 }
 
 impl RemoteShard {
-    /// To `shard`. Nobody is asked before [`RemoteShard::place`] has said where it lies.
+    /// Creates the route. It sends nothing before [`RemoteShard::place`] is called.
     pub fn new(shard: ShardId, near: Arc<Replica>) -> RemoteShard {
         let (places, asked, limit, waits, known) = Default::default();
         RemoteShard { shard, near, places, asked, limit, waits, known }
     }
 
-    /// Takes note of where its replicas are to be by now. Who has led it so far is still asked first: it knows
-    /// who comes after it.
+    /// Updates the replica locations. The previous leader is still asked first, since it knows its
+    /// successor.
     pub fn place(&self, nodes: &[NodeId], here: Option<&Arc<Router>>) {
         if self.leader().0 == 0 {
             self.note_leader(nodes.first().copied().unwrap_or(NodeId(0)));
@@ -72,7 +72,7 @@ impl RemoteShard {
         *self.places.write() = Places { nodes: nodes.to_vec(), here };
     }
 
-    /// The way to this node's replica, if it has one that is of use.
+    /// Returns the router of the local replica, if that is usable.
     pub(super) fn here(&self) -> Option<Arc<Router>> {
         let here = self.places.read().here.upgrade()?;
         here.left_to_others().is_none().then_some(here)
@@ -83,12 +83,12 @@ impl RemoteShard {
         self.shard
     }
 
-    /// Who leads it, as far as this node knows.
+    /// Returns the presumed leader.
     pub fn leader(&self) -> NodeId {
         NodeId(self.asked.load(Ordering::Relaxed))
     }
 
-    /// Takes note of who leads it.
+    /// Sets the presumed leader.
     pub fn note_leader(&self, leader: NodeId) {
         self.asked.store(leader.0, Ordering::Relaxed);
     }
@@ -101,7 +101,7 @@ impl RemoteShard {
         }
     }
 
-    /// Whether this node learns from a replica of its own what happens in the shard, and is to do so on.
+    /// Whether the shard's events come from a local replica that is to stay.
     pub fn is_heard_here(&self) -> bool {
         let Some(transport) = self.near.transport() else { return true };
         self.places.read().nodes.contains(&transport.node())
@@ -112,7 +112,7 @@ impl RemoteShard {
         Line { near: &self.near, shard: self.shard }
     }
 
-    /// Asks another node the next time than `node`, which does not lead.
+    /// Moves on from `node`, which does not lead, to the hinted `leader` or the next replica.
     pub(super) fn pass_over(&self, node: NodeId, leader: Option<NodeId>) {
         let nodes = self.nodes();
         let at = nodes.iter().position(|other| *other == node).map_or(0, |at| at + 1);
@@ -122,10 +122,10 @@ impl RemoteShard {
         }
     }
 
-    /// Has a submission executed where the shard is led; its replies are then in its batch.
+    /// Executes a submission at the shard's leader, leaving the replies in its batch.
     ///
     /// # Errors
-    /// [`Lost`]; an empty submission takes its place.
+    /// [`Lost`]; the submission is replaced by an empty one.
     pub async fn run(
         &self,
         submission: &mut Arc<Submission>,
@@ -138,7 +138,7 @@ impl RemoteShard {
         }
     }
 
-    /// The same, but it ends at the first attempt that may have been executed.
+    /// Like [`Self::run`], but stops at the first attempt with an unknown outcome.
     pub(super) async fn deliver(
         &self,
         submission: &Arc<Submission>,
@@ -214,7 +214,7 @@ impl RemoteShard {
         }
     }
 
-    /// Asks a node, and waits for that only while it is there.
+    /// Sends a request, and waits for the reply only while the node is alive.
     pub(super) async fn ask(
         &self,
         node: NodeId,
@@ -225,7 +225,7 @@ impl RemoteShard {
         let is_gone = async {
             loop {
                 line.rest(LOOK).await;
-                // One that is slow to answer once may be busy.
+                // Probe twice, since a busy node may miss one.
                 if !line.still_answers(node).await && !line.still_answers(node).await {
                     return;
                 }
@@ -238,8 +238,8 @@ impl RemoteShard {
         }
     }
 
-    /// Has the leader remember that the client `session` watches these keys, and with `is_first` no
-    /// others. False when that did not work, and its transaction must not be executed.
+    /// Registers `session`'s WATCH at the leader; `is_first` replaces earlier keys. On false, its
+    /// transaction must abort.
     pub async fn watch(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
         let mut keys = Vec::new();
         encode_op(&mut keys, CommandId::Watch, db, argv);
@@ -252,7 +252,7 @@ impl RemoteShard {
                 Ok(Forwarded::Done { .. }) => return true,
                 Ok(Forwarded::NotLeader { leader: known }) => self.pass_over(leader, known),
                 Err(error) => match why_failed(&error, false) {
-                    // One that is late would begin the watch anew, behind a change.
+                    // No retry: a delayed duplicate could restart the watch after a change.
                     Again::Never(_) | Again::Unknown => return false,
                     Again::Soon => self.pass_over(leader, None),
                     Again::Full => {}
@@ -263,16 +263,16 @@ impl RemoteShard {
         false
     }
 
-    /// Tells the leader that the client `session` watches nothing any more.
+    /// Clears `session`'s WATCH at the leader.
     pub async fn forget(&self, session: u64) {
-        // Whoever leads next knows nothing of the session anyway.
+        // A new leader does not know the session anyway.
         let _ = self.ask(self.leader(), Class::Replication, Ask::Forget { session }).await;
     }
 
-    /// The next piece of what another node keeps of an answer, and where the rest is.
+    /// Fetches a reply's next chunk, and the ticket for the rest.
     ///
     /// # Errors
-    /// It is not to be had; what was executed has been.
+    /// The rest is unavailable. The commands were still executed.
     pub async fn fetch_rest(
         &self,
         from: Ticket,
@@ -280,7 +280,7 @@ impl RemoteShard {
         self.line().fetch_rest(from).await
     }
 
-    /// After a while, has another node keep on what is there of an answer.
+    /// Sleeps, then sends a keepalive for the rest of a reply.
     pub async fn keep_wanting(&self, rest: Ticket) {
         self.line().keep_wanting(rest).await;
     }

@@ -1,7 +1,8 @@
-//! Clients of this node that wait for keys of one shard, as this node knows them: their names, and what other
-//! nodes tell of them. No IO.
+//! Tracks this node's clients that are blocked on one shard: their wait ids, and the results
+//! reported by other nodes. No I/O.
 //!
-//! A client has a new name each time that it stands in line, so that nothing old is ever taken for its own.
+//! A client gets a new id each time it is queued, so that a stale delivery is never mistaken for
+//! its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,27 +16,27 @@ use tokio::sync::Notify;
 
 use crate::shard::waiters::LIFE_SHIFT;
 
-/// All of them.
+/// This node's blocked clients of one shard.
 #[derive(Debug, Default)]
 pub struct RemoteWaits {
     state: Mutex<State>,
-    /// Rings when one stands in line at another node.
+    /// Notified when a client is queued at another node.
     stands: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The last number that was given.
+    /// The last wait id assigned.
     last: u64,
-    /// Those who have asked another node for a place in line.
+    /// Waits that were sent to another node.
     asking: BTreeMap<u64, Arc<Wait>>,
-    /// Those of whom no other node has said that they have one.
+    /// Waits that no other node has confirmed as queued.
     unplaced: BTreeSet<u64>,
-    /// The others, each with its line.
+    /// Confirmed waits, each with its queue's id.
     placed: BTreeMap<u64, LineId>,
-    /// The newest line that was told of.
+    /// The newest known queue.
     line: LineId,
-    /// What was found up to this entry for those who stand in line has been told.
+    /// All deliveries to queued clients up to this entry have been received.
     heard: LogIndex,
 }
 
@@ -46,11 +47,11 @@ impl State {
     }
 }
 
-/// One of them, standing in line once.
+/// One stay of a client in a wait queue.
 #[derive(Debug)]
 pub struct Wait {
     number: u64,
-    /// Nothing was found for it up to this entry.
+    /// It has no delivery up to this entry.
     since: LogIndex,
     state: Mutex<WaitState>,
 }
@@ -63,19 +64,19 @@ struct WaitState {
     waker: Option<Waker>,
 }
 
-/// What other nodes have told of a client.
+/// The result of a wait, as reported by another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Something was found for it.
+    /// A delivery arrived.
     Found(Found),
-    /// The line in which it stood is no more, and nothing was found for it.
+    /// Its queue was dissolved without a delivery.
     Dismissed,
-    /// Something may have been found for it, and nobody knows any more.
+    /// A delivery may have been made, but its record is gone.
     Lost,
 }
 
 impl Wait {
-    /// Its name.
+    /// Returns the wait id.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -85,12 +86,12 @@ impl Wait {
         self.state.lock().op.take()
     }
 
-    /// What was told of it, if that ends its wait.
+    /// Takes the result, if the wait has ended.
     pub fn take_end(&self) -> Option<Heard> {
         self.state.lock().end.take()
     }
 
-    /// Takes what was found for it.
+    /// Records a delivery.
     pub fn hear(&self, found: Found) {
         let end = match found {
             Found::Ids(op) => {
@@ -102,7 +103,7 @@ impl Wait {
         self.end(end);
     }
 
-    /// What was told first stands, but nothing found is forgotten.
+    /// Sets the result. A delivery is never overwritten.
     fn end(&self, end: Heard) {
         let mut state = self.state.lock();
         if !matches!(state.end, Some(Heard::Found(_))) {
@@ -113,7 +114,8 @@ impl Wait {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Waits for the end, or until its client `leaves`: None then. Who changes that has this polled.
+    /// Waits for the result, or returns `None` once `leaves` is set. The setter must poll this
+    /// future.
     pub async fn wait(&self, leaves: &AtomicBool) -> Option<Heard> {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
@@ -134,11 +136,11 @@ impl Wait {
 }
 
 impl RemoteWaits {
-    /// Begins a wait of the client `session`, for whom nothing was found up to the entry `since`. It ends when what
-    /// is returned is dropped.
+    /// Starts a wait for `session`, which has no delivery up to the entry `since`. Dropping the
+    /// guard ends it.
     pub fn begin(&self, session: u64, since: LogIndex) -> Begun<'_> {
         let mut state = self.state.lock();
-        // A node's lives are told apart by what stands above the number.
+        // The high bits identify the node's incarnation.
         let below_life = (1 << LIFE_SHIFT) - 1;
         state.last = session & !below_life | (state.last + 1) & below_life;
         let wait = Wait { number: state.last, since, state: Mutex::default() };
@@ -146,12 +148,12 @@ impl RemoteWaits {
         Begun { waits: self, wait: Arc::new(wait) }
     }
 
-    /// A client is about to ask another node for a place in line.
+    /// Registers a wait before it is sent to another node.
     pub fn ask(&self, begun: &Begun<'_>) {
         self.state.lock().asking.insert(begun.number, Arc::clone(&begun.wait));
     }
 
-    /// It has one.
+    /// Records that the wait is queued.
     pub fn place(&self, wait: &Wait, place: PlaceInLine) {
         if !place.op.is_empty() {
             wait.hear(Found::Ids(place.op));
@@ -165,26 +167,26 @@ impl RemoteWaits {
         let is_gone = place.line < state.line;
         drop(state);
         if is_gone {
-            // It was told already that this line is no more, and what was found in it.
+            // The end of this queue, and all its deliveries, were already reported.
             wait.end(Heard::Dismissed);
         }
         self.stands.notify_one();
     }
 
-    /// Nothing was found for a client up to this entry, or it has been told.
+    /// Returns the entry up to which this wait has no unreceived delivery.
     pub fn since(&self, wait: &Wait) -> LogIndex {
         let state = self.state.lock();
         if state.placed.contains_key(&wait.number) { state.heard } else { wait.since }
     }
 
-    /// What this node has been told: others need not keep it.
+    /// Returns the acknowledgement of received deliveries, which the replicas can then drop.
     pub fn received(&self) -> Received {
         self.state.lock().received()
     }
 
-    /// What to ask others, once somebody stands in line at another node: its number, what this node has been told,
-    /// and the newest line. All of one moment: were the last one served in between, this node would seem to know all
-    /// that comes, and who waits next would never hear what is found for it.
+    /// Waits until a client is queued remotely. Returns its id, the acknowledgement and the newest
+    /// queue, read atomically: if the last client were served in between, the acknowledgement would
+    /// cover all future deliveries, and the next client would never get its own.
     pub async fn standing(&self) -> (u64, Received, LineId) {
         loop {
             let stands = self.stands.notified();
@@ -198,7 +200,7 @@ impl RemoteWaits {
         }
     }
 
-    /// Takes what another node tells.
+    /// Applies a page of deliveries from another node.
     pub fn take(&self, page: Page) {
         let mut state = self.state.lock();
         for (number, found) in page.deliveries {
@@ -218,7 +220,7 @@ impl RemoteWaits {
     }
 }
 
-/// A wait that has begun.
+/// A guard for a registered wait.
 #[derive(Debug)]
 pub struct Begun<'a> {
     waits: &'a RemoteWaits,
@@ -280,7 +282,7 @@ mod tests {
         let [first, second] = [3, 4].map(|since| placed(&waits, line(1, 1), since));
         waits.take(page(line(1, 1), 0, 6, &[(first.number(), reply())]));
         assert_eq!((first.take_end(), second.take_end()), (Some(Heard::Found(reply())), None));
-        // Another leads.
+        // The leader changes.
         let third = placed(&waits, line(2, 1), 8);
         waits.take(page(line(2, 1), 0, 9, &[(second.number(), reply())]));
         assert_eq!((second.take_end(), third.take_end()), (Some(Heard::Found(reply())), None));

@@ -1,4 +1,4 @@
-//! WATCH of clients of other nodes: who executes a transaction must know what its client watches.
+//! WATCH state of other nodes' clients, kept at the leader that executes their transactions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::shard::replica::Replica;
 use crate::shard::waiters::LIFE_SHIFT;
 use crate::transport::refused;
 
-/// What clients of other nodes may watch here at once.
+/// Maximum number of remote sessions with a WATCH.
 const SESSIONS_MAX: usize = 100_000;
 
-/// What clients of other nodes watch, of one term: what another leader saw in between nobody here
-/// knows of.
+/// The watches of remote clients. Valid for one term, since changes under another leader are not
+/// tracked.
 #[derive(Debug, Default)]
 pub struct RemoteWatches(Mutex<Watchers>);
 
@@ -27,21 +27,21 @@ pub struct RemoteWatches(Mutex<Watchers>);
 struct Watchers {
     term: Term,
     sessions: HashMap<(NodeId, u64), Session>,
-    /// The last life of each node.
+    /// The latest incarnation of each node.
     lives: BTreeMap<NodeId, u64>,
 }
 
-/// The number of a client's connection among those of all lives of its node.
+/// Returns a session id that is unique across the incarnations of a node.
 pub fn session_of(life: u32, client: u64) -> u64 {
     u64::from(life) << LIFE_SHIFT | client & ((1 << LIFE_SHIFT) - 1)
 }
 
 impl Watchers {
-    /// Makes place for what a session is to watch in `term`: what is of another term, or of another
-    /// life of its node, is forgotten.
+    /// Admits a session in `term`, dropping those of other terms and of its node's other
+    /// incarnations.
     ///
     /// # Errors
-    /// There are too many.
+    /// There are too many sessions.
     fn make_place(&mut self, (node, number): (NodeId, u64), term: Term) -> Result<(), Refused> {
         if self.term != term {
             self.term = term;
@@ -58,11 +58,11 @@ impl Watchers {
     }
 }
 
-/// What one client watches, for as long as this is held.
+/// One client's watch, which ends on drop.
 #[derive(Debug)]
 pub struct Session {
     watches: Arc<Watches>,
-    /// What must still hold when its transaction is proposed.
+    /// The precondition for proposing its transaction.
     pub guard: Guard,
 }
 
@@ -78,16 +78,16 @@ impl RemoteWatches {
         self.0.lock().sessions.len()
     }
 
-    /// What a client watches, which it does no more.
+    /// Removes and returns a client's watch.
     pub fn take(&self, client: (NodeId, u64)) -> Option<Session> {
         self.0.lock().sessions.remove(&client)
     }
 
-    /// Watches the keys that `ops` name for a client, `is_first` of all or besides what is watched for it
-    /// already.
+    /// Watches the keys in `ops` for a client. `is_first` starts a new watch instead of extending
+    /// one.
     ///
     /// # Errors
-    /// Too many clients watch keys, or what this one watched before is not known here.
+    /// Too many clients watch keys, or the client's earlier watch is unknown here.
     pub fn watch(
         &self,
         replica: &Replica,
@@ -104,7 +104,7 @@ impl RemoteWatches {
             let guard = Guard { watch: Arc::<Watch>::default(), term };
             watchers.sessions.insert(client, Session { watches, guard });
         }
-        // What it watched under another leader may have changed, and nobody here would know.
+        // Keys watched under another leader may have changed unnoticed.
         let not_known = || refused(RefusedCode::Malformed, "what it watched is not known here");
         let session = watchers.sessions.get(&client).ok_or_else(not_known)?;
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
@@ -141,7 +141,7 @@ mod tests {
         assert!(watches(&mut watchers, 1, session(7, 2), 3));
         assert!(watches(&mut watchers, 2, session(7, 1), 3));
         assert_eq!(watchers.sessions.len(), 3);
-        // The first node was started anew, and its clients' numbers begin anew.
+        // The first node restarted, and its client ids start over.
         assert!(watches(&mut watchers, 1, session(9, 1), 3));
         let mut left: Vec<_> = watchers.sessions.keys().copied().collect();
         left.sort();

@@ -1,5 +1,5 @@
-//! A batch that may have been executed is sent again until a leader answers it. Its operations have names, so the
-//! shard answers from its receipt what it has executed before.
+//! Retries a batch whose outcome is unknown until a leader answers. Its operations have dedup ids,
+//! so the shard answers those already executed from its dedup record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::router::{Lost, Router};
 use crate::ops::metrics::{Counter, Shard as Stats};
 use crate::shard::batch::Submission;
 
-/// Between two attempts, at first and at most.
+/// Initial and maximum retry delay.
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -31,10 +31,10 @@ impl<'a> To<'a> {
         }
     }
 
-    /// Finds out what became of a submission, and has it executed if nothing did.
+    /// Resolves the outcome of a submission, executing it if that has not happened.
     ///
     /// # Errors
-    /// [`Lost`]; an empty submission takes its place.
+    /// [`Lost`]; the submission is replaced by an empty one.
     pub(super) async fn repeat(
         self,
         submission: &mut Arc<Submission>,
@@ -69,7 +69,7 @@ impl<'a> To<'a> {
             let lacks_leader =
                 batch.failed().iter().any(|(_, code)| retry_of(code) == Retry::Refresh);
             if recall.is_none() && !lacks_leader {
-                // Its client may be told of a refusal only once the earlier attempts are barred.
+                // A rejection may be reported only after the earlier attempts are fenced off.
                 *recall.insert(Submission::new()).batch() = batch.recalling();
             }
         }

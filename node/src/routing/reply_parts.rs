@@ -1,9 +1,8 @@
-//! Replies that are too long for one message between nodes: the first piece goes at once, the rest is
-//! kept here until the node that forwarded the commands has fetched it piece by piece, over the
-//! connection that is for bulk, so that nothing waits behind it. Reads that were put off are made
-//! only when their piece is asked for, one at a time.
+//! Replies too large for one message between nodes. The first chunk is sent immediately. The rest
+//! is held here until the forwarding node fetches it, over the bulk connection to avoid
+//! head-of-line blocking. Deferred reads run one at a time, when their chunk is requested.
 //!
-//! What has been executed is answered by whoever executed it, whether it still leads or not.
+//! The node that executed the commands serves the reply, even if it no longer leads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,18 +19,18 @@ use crate::shard::batch::answer::{Answer, Part, is_ready, ready_bytes, split_rea
 use crate::shard::pinned_read::{HOLD, PinnedRead};
 use crate::transport::refused;
 
-/// What goes at once.
+/// Size of the first chunk.
 const FIRST_BYTES: usize = 1 << 20;
-/// What goes with each further piece.
+/// Size of later chunks.
 pub const PIECE_BYTES: usize = 8 << 20;
-/// What is kept for all nodes together.
+/// Limit on the bytes held for all nodes together.
 const HELD_BYTES_MAX: usize = 1 << 30;
-/// For how long nobody may ask for the next piece.
+/// A reply is dropped after this long without a request.
 const KEPT: Duration = Duration::from_secs(30);
-/// Names what is kept, before the bytes of each piece but the last.
+/// Size of the ticket that prefixes every chunk but the last.
 const TICKET_BYTES: usize = 8;
 
-/// The rests of long replies.
+/// The unfetched remainders of large replies.
 #[derive(Debug, Default)]
 pub struct PendingReplies(Mutex<Held>);
 
@@ -50,10 +49,10 @@ struct Rest {
 }
 
 impl PendingReplies {
-    /// An answer as it goes to `to` at `now`: whole, or its first piece.
+    /// Returns the whole answer, or its first chunk while holding the rest for `to`.
     ///
     /// # Errors
-    /// Too much is kept already: the answer is dropped, what it speaks of has happened.
+    /// The limit is exceeded. The answer is dropped, although its commands were executed.
     pub fn cut(&self, to: NodeId, answer: Answer, now: Instant) -> Result<Forwarded, Refused> {
         let Answer { count, flags, mut parts } = answer;
         let is_whole = is_ready(&parts) && ready_bytes(&parts) <= FIRST_BYTES;
@@ -69,27 +68,27 @@ impl PendingReplies {
         Ok(Forwarded::Done { count, flags: flags | MORE, payload })
     }
 
-    /// Whether somebody may still ask for the rest of a reply.
+    /// Whether any reply is still to be fetched.
     pub fn holds_some(&self, now: Instant) -> bool {
         self.forget_old(now);
         !self.0.lock().rests.is_empty()
     }
 
-    /// Forgets what nobody has asked for in a while: its node is gone, or its client.
+    /// Drops idle replies, whose node or client is gone.
     pub fn forget_old(&self, now: Instant) {
         let old = self.0.lock().take_old(now);
-        // Freeing much takes a while.
+        // Freed outside the lock, since that can be slow.
         drop(old);
     }
 
-    /// The next piece of what is kept there will be asked for.
+    /// Renews a reply's idle timeout.
     pub fn keep_on(&self, place: (NodeId, u64), now: Instant) {
         if let Some(rest) = self.0.lock().rests.get_mut(&place) {
             rest.asked = now;
         }
     }
 
-    /// A read that holds the pool for too long.
+    /// Returns a read that has pinned the pool for too long.
     pub fn held_too_long(&self, now: Instant) -> Option<Arc<PinnedRead>> {
         let held = self.0.lock();
         let mut parts = held.rests.values().flat_map(|rest| &rest.parts);
@@ -99,8 +98,8 @@ impl PendingReplies {
         })
     }
 
-    /// Puts `part` in the place of a read, unless its piece was asked for meanwhile. Where there is no
-    /// room for it, or it is not to be had, the rest of that reply is not kept any more.
+    /// Replaces a deferred read with `part`, unless it was fetched meanwhile. Drops the rest of the
+    /// reply if `part` is `None` or exceeds the limit.
     pub fn exchange(&self, read: &Arc<PinnedRead>, part: Option<Part>) {
         let mut held = self.0.lock();
         let holds = |rest: &Rest| rest.parts.iter().any(|part| part.is(read));
@@ -129,20 +128,20 @@ impl PendingReplies {
         }
     }
 
-    /// Takes what is kept for `to` under a ticket.
+    /// Takes the reply held for `to` under `ticket`.
     ///
     /// # Errors
-    /// Nothing is (any more).
+    /// The ticket is unknown or has expired.
     pub fn take(&self, to: NodeId, ticket: u64) -> Result<VecDeque<Part>, Refused> {
         let taken = self.0.lock().take((to, ticket));
         let gone = || refused(RefusedCode::Failed, "the rest of that reply is not kept any more");
         taken.ok_or_else(gone)
     }
 
-    /// The next piece for `to`, and under the same ticket what is left behind it.
+    /// Builds the message for the next chunk, and holds `left` under the same ticket.
     ///
     /// # Errors
-    /// Too much is kept already.
+    /// The limit is exceeded.
     pub fn give(
         &self,
         (to, ticket): (NodeId, u64),
@@ -159,7 +158,7 @@ impl PendingReplies {
 }
 
 impl Held {
-    /// Keeps what is left behind a piece; returns that behind the ticket.
+    /// Stores the remaining `parts`, and returns `piece` prefixed with the ticket.
     fn keep(
         &mut self,
         place: (NodeId, u64),
@@ -190,7 +189,7 @@ impl Held {
     }
 }
 
-/// Splits a piece that is not the last into the ticket for the next and its bytes.
+/// Splits a non-final chunk into its ticket and its bytes.
 pub fn split_ticket(payload: &Bytes) -> Option<(u64, &[u8])> {
     let (ticket, piece) = payload.split_first_chunk::<TICKET_BYTES>()?;
     Some((u64::from_le_bytes(*ticket), piece))
@@ -225,7 +224,7 @@ mod tests {
         rests.give((to, ticket), piece, left, now)
     }
 
-    /// All pieces of an answer, put together.
+    /// Fetches and concatenates all chunks of an answer.
     fn fetched(rests: &PendingReplies, first: Forwarded) -> Vec<u8> {
         let (mut all, mut piece) = (Vec::new(), first);
         loop {

@@ -1,7 +1,7 @@
-//! The way to one shard's leader: here, or on another node.
+//! Routes batches to one shard's leader, local or remote.
 //!
-//! A batch that is known not to have been executed is tried again until somebody leads. One that may have been is
-//! [repeated](super::repeat).
+//! A batch that certainly was not executed is resent until a leader is found. One with an unknown
+//! outcome is [retried with deduplication](super::repeat).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -29,43 +29,43 @@ use crate::shard::replica::{Replica, Role};
 use crate::shard::tenant_turns::Turn;
 use crate::transport::{CallError, Class};
 
-/// Between two looks for one.
+/// Delay between searches for a leader.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Between two attempts, at most, while the leader has too much to do.
+/// Maximum retry delay while the leader is overloaded.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// What may be on its way to the leader at once: a little less than the transport takes, so that notes
-/// always get through. A batch takes a place for each so many bytes that it has begun.
+/// Permits for batches in flight to the leader; slightly below the transport's limit, so that
+/// control messages always get through. A batch takes one per started `PLACE_BYTES`.
 const PLACES: u32 = 1000;
 const PLACE_BYTES: usize = 64 << 10;
-/// How often somebody who waits for another node's answer looks whether it still leads.
+/// Interval between leadership checks while a reply is pending.
 const LOOK: Duration = Duration::from_millis(20);
-/// For so long at a time a leader waits for a majority before it says that there is none.
+/// How long one attempt waits for the local leader to regain its quorum.
 const MISSED: Duration = Duration::from_secs(1);
-/// How long it may take until there is somebody who can say what was acknowledged.
+/// How long to wait for a leader that can report the acknowledged index.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
-/// A batch may have been executed, or may yet be, and nobody here will know.
+/// A batch's outcome is unknown: it may have been executed, or may be later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost;
 
-/// One shard as clients of this node reach it, and what it has under way for clients of other nodes.
+/// The route to a shard with a local replica, and the state of requests from other nodes.
 #[derive(Debug)]
 pub struct Router {
     pub(super) replica: Arc<Replica>,
-    /// The way to the shard's other nodes, for when this one has no part in it any more; None of the first
-    /// shard, which all nodes have.
+    /// The fallback route for when the local replica is unusable; `None` for the first shard, which
+    /// all nodes have.
     others: RwLock<Option<Arc<RemoteShard>>>,
     limit: ForwardLimit,
     pub(super) watches: RemoteWatches,
     /// Requests of other nodes that are being executed.
     pub(super) serving: AtomicUsize,
     pub(super) pending: PendingReplies,
-    /// The last uses of databases that the log did not take in time.
+    /// The last submission of database accesses that was not logged in time.
     pub(super) late_uses: Mutex<Option<Arc<Submission>>>,
-    /// Held while uses of keys are on their way to the leader.
+    /// Held while a key access report is in flight to the leader.
     pub(super) reporting: tokio::sync::Mutex<()>,
 }
 
-/// Places for batches on their way to the leader; who finds none waits until it is its turn.
+/// Backpressure for forwarded batches: a fair semaphore.
 #[derive(Debug)]
 pub struct ForwardLimit(Semaphore);
 
@@ -76,7 +76,7 @@ impl Default for ForwardLimit {
 }
 
 impl ForwardLimit {
-    /// Waits for room for a batch of so many bytes; it is given back when what is returned is dropped.
+    /// Acquires the permits for a batch of `len_bytes`.
     pub(super) async fn take(&self, len_bytes: usize) -> Option<SemaphorePermit<'_>> {
         let begun = u32::try_from(len_bytes / PLACE_BYTES + 1).unwrap_or(PLACES);
         // It is never closed.
@@ -85,7 +85,7 @@ impl ForwardLimit {
 }
 
 impl Router {
-    /// To the leader of the shard of which `replica` is this node's.
+    /// Creates the router for a local replica.
     pub fn new(replica: Arc<Replica>) -> Arc<Router> {
         Arc::new(Router {
             replica,
@@ -104,12 +104,12 @@ impl Router {
         &self.replica
     }
 
-    /// Goes to these nodes once this one has no part in the shard any more.
+    /// Sets the fallback route.
     pub(super) fn set_others(&self, others: Arc<RemoteShard>) {
         *self.others.write() = Some(others);
     }
 
-    /// The way to them, if this node has none, or has yet to be taken in.
+    /// Returns the fallback route if the local replica is removed, stopped or not yet admitted.
     pub(super) fn left_to_others(&self) -> Option<Arc<RemoteShard>> {
         let replica = &self.replica;
         let is_new = || replica.role() == Role::Follower(None) && !replica.is_member();
@@ -117,7 +117,7 @@ impl Router {
         if is_left { self.others.read().clone() } else { None }
     }
 
-    /// The way to the other nodes, for this shard.
+    /// Returns this shard's forwarder.
     pub(super) fn line(&self) -> Line<'_> {
         Line { near: &self.replica, shard: self.replica.shard() }
     }
@@ -130,11 +130,11 @@ impl Router {
         self.replica.executor().rest(duration).await;
     }
 
-    /// Has a submission executed wherever its shard is led; its replies are then in its batch.
-    /// `session` is the client's connection, `stats` are the calling thread's.
+    /// Executes a submission at the shard's leader, leaving the replies in its batch. `session` is
+    /// the client's connection, and `stats` is the calling thread's.
     ///
     /// # Errors
-    /// [`Lost`]; the submission may still be on its way, and an empty one takes its place.
+    /// [`Lost`]. The submission may still be in flight, and is replaced by an empty one.
     pub async fn run(
         &self,
         submission: &mut Arc<Submission>,
@@ -156,7 +156,7 @@ impl Router {
         }
     }
 
-    /// The same, but it ends at the first attempt that may have been executed.
+    /// Like [`Self::run`], but stops at the first attempt with an unknown outcome.
     pub(super) async fn deliver(
         &self,
         submission: &Arc<Submission>,
@@ -178,7 +178,7 @@ impl Router {
                 (Role::Follower(Some(leader)), _) => {
                     self.run_there(leader, submission, session, stats).await
                 }
-                // It will not hear of a leader by waiting here.
+                // A stopped replica will never learn of a leader.
                 (Role::Follower(None), Some(stopped)) => {
                     submission.batch().fail(&format!("MISCONF {stopped}"));
                     return Ok(());
@@ -211,18 +211,18 @@ impl Router {
         }
     }
 
-    /// How long a batch looks for a leader, and waits for what one has accepted.
+    /// How long a batch searches for a leader, and waits once a leader has accepted it.
     pub(super) fn patience(&self) -> Duration {
         self.line().patience()
     }
 
-    /// Whether the shard has had no leader for so long that nobody should wait for one.
+    /// Whether the shard has been leaderless for so long that requests should fail fast.
     pub(super) fn is_long_unled(&self) -> bool {
         self.replica.view().unled_for(self.now()) > self.patience()
     }
 
-    /// Whether nothing speaks against a majority that answers this leader, or soon does. What it
-    /// proposed without one would be agreed on late, if ever, and its client would not know.
+    /// Waits briefly for this leader to have a quorum. A proposal without one would commit late or
+    /// never, with an unknown outcome.
     pub(super) async fn has_majority(&self) -> bool {
         let start = self.now();
         while self.replica.is_missed() {
@@ -236,7 +236,8 @@ impl Router {
         true
     }
 
-    /// Finds out what a long batch may take, before anybody waits for that. A tenant's writes wait for their turn.
+    /// Estimates a large batch's space before it can delay others. A tenant's writes also wait for
+    /// their turn.
     async fn prepare(&self, submission: &Arc<Submission>) -> Option<Turn> {
         let (staged, tenant) = {
             let batch = submission.batch();
@@ -262,12 +263,12 @@ impl Router {
         }
         loop {
             let turn = self.prepare(submission).await;
-            // A leader that was cut off learns from the next one's entries what became of its own.
+            // A partitioned leader learns the fate of its entries from its successor's.
             let too_late = async {
                 let mut patience = self.line().doubt();
                 while !patience.is_over(self.now()) {
                     self.rest(MISSED).await;
-                    // A long script or entry may be the very thing that is waited for.
+                    // The batch may itself be the long-running script or entry.
                     if self.replica.scripting.is_running() || self.replica.is_aside() {
                         patience = self.line().doubt();
                     }
@@ -296,7 +297,7 @@ impl Router {
         }
     }
 
-    /// Answers reads under this node's lease, or after a round to its peers.
+    /// Answers reads under the lease, or after confirming leadership with a quorum.
     async fn read_here(&self, submission: &Arc<Submission>, stats: &Stats) -> Result<(), Again> {
         let (lease, term) = (self.replica.lease(), self.replica.view().term());
         if lease.is_none() && !self.replica.confirm().await {
@@ -308,11 +309,11 @@ impl Router {
             .executor()
             .may_pause(PausePoint::AfterRead { by_lease: lease.is_some() })
             .await;
-        // A leader that has become a follower since its round may be ahead of the next one.
+        // A leader deposed since the confirmation may have applied more than its successor.
         if lease.map_or_else(|| self.replica.term() <= term, |it| self.replica.still_holds(it)) {
             return Ok(());
         }
-        // The next answer must not come behind this one.
+        // Discard the replies, so that the retry does not append to them.
         submission.batch().unanswer();
         Err(Again::Soon)
     }
@@ -348,28 +349,28 @@ impl Router {
         let took = self.now() - start;
         drop(place);
         self.line().take(leader, submission, kind, forwarded).await?;
-        // Its client has waited for the way there and back too.
+        // The client's latency includes the round trip.
         submission.batch().note_round_trip(took.as_nanos() as u64);
         Ok(())
     }
 
-    /// The next piece of what another node keeps, and where the rest is.
+    /// Fetches a reply's next chunk, and the ticket for the rest.
     ///
     /// # Errors
-    /// It is not to be had; what was executed has been.
+    /// The rest is unavailable. The commands were still executed.
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
         self.line().fetch_rest(from).await
     }
 
-    /// After a while, has another node keep on what is there of an answer. To be called again and
-    /// again while the client takes what comes before it.
+    /// Sleeps, then sends a keepalive for the rest of a reply. Call in a loop while the client
+    /// reads the earlier part.
     pub async fn keep_wanting(&self, rest: Ticket) {
         self.line().keep_wanting(rest).await;
     }
 
-    /// Waits until another leader than `leader` is known, or none, and `leader` is not there any more:
-    /// one that has handed over answers what it had accepted, however busy it is. One that others had
-    /// to replace for its silence is not asked.
+    /// Waits until `leader` is neither the leader nor alive. After a leadership transfer it still
+    /// answers accepted requests, however busy it is. A leader replaced for its silence is not
+    /// probed.
     async fn leaves(&self, leader: NodeId) {
         let (mut silence, farewell) = (Duration::ZERO, self.line().farewell());
         while self.replica.role() == Role::Follower(Some(leader)) {
@@ -381,7 +382,7 @@ impl Router {
         }
     }
 
-    /// Has `leader` execute something, or remember it, and waits for that only while it is there.
+    /// Sends a request to `leader`, and waits for the reply only while it is alive.
     pub(super) async fn ask_leader(
         &self,
         leader: NodeId,
@@ -397,9 +398,8 @@ impl Router {
         }
     }
 
-    /// Has the leader remember that the client `session` watches these keys, and with `is_first` no
-    /// others; looks for one where none is known. False when that did not work, and its transaction
-    /// must not be executed.
+    /// Registers `session`'s WATCH at the leader, waiting for one if needed; `is_first` replaces
+    /// earlier keys. On false, its transaction must abort.
     pub async fn watch_there(&self, session: u64, db: u64, argv: Argv<'_>, is_first: bool) -> bool {
         let mut payload = Vec::new();
         encode_op(&mut payload, CommandId::Watch, db, argv);
@@ -410,7 +410,7 @@ impl Router {
         {
             match self.replica.role() {
                 Role::Leader => return true,
-                // It will not hear of a leader by waiting here.
+                // A stopped replica will never learn of a leader.
                 Role::Follower(None) if self.replica.stop_reason().is_some() => return false,
                 Role::Follower(None) => {}
                 Role::Follower(Some(leader)) => {
@@ -418,7 +418,7 @@ impl Router {
                     match told.map_err(|error| why_failed(&error, false)) {
                         Ok(Forwarded::Done { .. }) => return true,
                         Ok(Forwarded::NotLeader { .. }) | Err(Again::Soon | Again::Full) => {}
-                        // One that is late would begin the watch anew, behind a change.
+                        // No retry: a delayed duplicate could restart the watch after a change.
                         Err(Again::Never(_) | Again::Unknown) => return false,
                     }
                 }
@@ -428,18 +428,18 @@ impl Router {
         false
     }
 
-    /// Tells the leader that the client `session` watches nothing any more.
+    /// Clears `session`'s WATCH at the leader.
     pub async fn forget_there(&self, session: u64) {
         if let Role::Follower(Some(leader)) = self.replica.role() {
-            // Whoever leads next knows nothing of the session anyway.
+            // A new leader does not know the session anyway.
             let _ = self.ask_leader(leader, Ask::Forget { session }).await;
         }
     }
 
-    /// Has whoever leads take a member out of the group for good.
+    /// Asks the leader to remove a member permanently.
     ///
     /// # Errors
-    /// As [`Replica::remove`], or the leader could not be asked.
+    /// As [`Replica::remove`], or the leader is unreachable.
     pub async fn remove(&self, node: NodeId) -> Result<(), String> {
         let leader = match self.replica.role() {
             Role::Leader => return self.replica.remove(node).await,
@@ -465,8 +465,8 @@ impl Router {
         }
     }
 
-    /// How many other members are known to have the entry `upto`, and which that is: without one the
-    /// last that this shard's leader may have acknowledged. None: nobody leads whom one could ask.
+    /// Returns how many other members have the entry `upto`, and that index. It defaults to the
+    /// last one that the leader may have acknowledged. `None` if no leader is reachable.
     pub async fn in_step(&self, upto: Option<LogIndex>) -> Option<(usize, LogIndex)> {
         let leader = match self.replica.role() {
             Role::Leader => {
@@ -483,10 +483,11 @@ impl Router {
         Some((count as usize, upto))
     }
 
-    /// Up to where all lies that was acknowledged before this call, once somebody leads who can say.
+    /// Returns an index that covers all writes acknowledged before this call, waiting for a leader
+    /// if needed.
     ///
     /// # Errors
-    /// Nobody does, or this node has stopped.
+    /// There is no leader, or this node has stopped.
     pub async fn find_acknowledged(&self) -> Result<LogIndex, String> {
         let start = self.now();
         loop {
@@ -514,8 +515,8 @@ impl Router {
         self.replica.applies_within(upto, CAUGHT_UP_WITHIN).await && self.replica.is_filled()
     }
 
-    /// Up to where all lies that was acknowledged before this call, by whichever node; None: nobody
-    /// leads who could say.
+    /// Returns an index that covers all writes acknowledged by any node so far, or `None` without a
+    /// leader.
     async fn acknowledged_anywhere(&self) -> Option<LogIndex> {
         let leader = match self.replica.role() {
             Role::Leader if self.replica.is_alone() => return Some(self.replica.acknowledged()),
@@ -534,7 +535,7 @@ impl Router {
 /// A follower waits this long for the writes that were acknowledged.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 
-/// The refusal for a node that is no member any more. Released builds know it only by these words, so they must stay.
+/// The error for a removed node. Released builds match this exact text, so it must not change.
 pub const TAKEN_OUT: &str = "this node was taken out of its cluster: ask another, or start this one with an \
                          empty --dir to have it join again";
 

@@ -1,4 +1,4 @@
-//! Executes what clients of other nodes ask of a shard that is led here.
+//! Executes requests that other nodes forward to this shard.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,17 +33,16 @@ use crate::shard::pinned_read::PinnedRead;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::refused;
 
-/// How often somebody looks whether what is left of long answers is still wanted.
+/// Interval between sweeps of pending replies.
 const LOOK_AT_PENDING: Duration = Duration::from_millis(250);
 
 impl Router {
-    /// Whether other nodes still wait for answers to what they forwarded, or for the rest of one.
+    /// Whether any forwarded request or reply remainder is pending.
     pub fn is_serving(&self) -> bool {
         self.serving.load(Ordering::SeqCst) > 0 || self.pending.holds_some(self.now())
     }
 
-    /// Looks after the rests of long answers for ever: those that nobody fetches are forgotten, and
-    /// none holds the pool for long.
+    /// Sweeps pending replies forever: drops idle ones and releases old pins on the pool.
     pub async fn keep_pending(&self, stats: &Stats) {
         loop {
             self.rest(LOOK_AT_PENDING).await;
@@ -56,7 +55,7 @@ impl Router {
         }
     }
 
-    /// What does in the place of a read that is still to be fetched, so that its root is let go.
+    /// Releases a deferred read's root, by re-pinning or materializing it. Returns the replacement.
     async fn let_go(&self, read: &Arc<PinnedRead>, stats: &Stats) -> Option<Part> {
         if read.silent {
             return Some(Part::Ready(Bytes::new()));
@@ -85,11 +84,11 @@ impl Router {
         stats: Arc<Stats>,
     ) -> Result<Forwarded, Refused> {
         if let Ask::Feed { classes, upto } = ask {
-            // It waits by its nature: a node that stops does not wait for that.
+            // A long poll, which shutdown does not wait for.
             return self.tell_happenings(from, EventClasses::from_bits(classes), upto).await;
         }
         if let Ask::Deliveries { .. } | Ask::Withdraw { .. } = ask {
-            // Who does not lead any more may know, too.
+            // A former leader may have deliveries too.
             return self.serve_waits(from, ask).await;
         }
         let _served = Counted::begin(&self.serving);
@@ -108,8 +107,8 @@ impl Router {
             }
             Ask::Stuck(at) => Ok(self.replica.failures.tell_of_stuck(&self.replica, &at)),
             _ if !self.replica.leads() => Ok(nobody()),
-            // It was down at that time, and nobody else tells it.
-            // Who has no replica of another shard may ask for its keys all the same.
+            // The sender was removed while it was down, and has no other way to find out. Other
+            // shards also serve non-members.
             _ if self.replica.shard() == ShardId::FIRST && !self.replica.has_member(from) => {
                 Err(refused(RefusedCode::Malformed, TAKEN_OUT))
             }
@@ -142,7 +141,7 @@ impl Router {
             Ask::StillWait { .. } | Ask::Leave { .. } => self.serve_waits(from, ask).await,
             Ask::Enqueue(..) | Ask::Wait(_) if !self.has_majority().await => Ok(nobody()),
             Ask::Enqueue(..) | Ask::Wait(_) => self.serve_waits(from, ask).await,
-            // Another room answers those, and the last is answered above: here they are batches without commands.
+            // These are handled by a higher layer, or above. Here they are empty batches.
             Ask::Report | Ask::Standing | Ask::Order(_) | Ask::Artifacts(_) | Ask::Feed { .. } => {
                 Ok(done())
             }
@@ -165,7 +164,7 @@ impl Router {
         commands: Commands,
         stats: &Stats,
     ) -> Result<Forwarded, Refused> {
-        // Before what a transaction watches is forgotten: it comes again.
+        // Check before the transaction's watch is consumed, since it will be retried.
         if !self.has_majority().await {
             return Ok(self.nobody());
         }
@@ -185,7 +184,8 @@ impl Router {
         }
     }
 
-    /// Makes a tenant's long reads for the first piece of its answer, so that the answer has their time.
+    /// Runs a tenant's slow reads for the first chunk now, so that the answer can report their
+    /// duration.
     async fn read_ahead(&self, answer: &mut Answer) {
         let mut bytes = ready_bytes(&answer.parts);
         for part in &mut answer.parts {
@@ -203,7 +203,7 @@ impl Router {
         }
     }
 
-    /// Says who leads, where that is not this node.
+    /// Returns a `NotLeader` reply with a leader hint.
     pub(super) fn nobody(&self) -> Forwarded {
         let leader = match self.replica.role() {
             Role::Leader => None,
@@ -212,15 +212,15 @@ impl Router {
         Forwarded::NotLeader { leader }
     }
 
-    /// Executes another node's commands; None when what their client watched has changed, or is not
-    /// known here.
+    /// Executes forwarded commands. Returns `None` if the client's watch is unknown here, which
+    /// aborts its transaction.
     async fn execute(
         &self,
         from: NodeId,
         commands: &Commands,
         stats: &Stats,
     ) -> Result<Option<Answer>, Again> {
-        // However a transaction ends, nothing is watched any more; dropped when it has ended.
+        // Any transaction ends the watch. It is dropped after execution.
         let watched = match commands.is_alone {
             true => self.watches.take((from, commands.session)),
             false => None,
@@ -240,7 +240,7 @@ impl Router {
             Some(staged) => {
                 let (replica, to) = (Arc::clone(&self.replica), Arc::clone(&submission));
                 let commands = commands.clone();
-                // This may be the thread that carries what is replicated.
+                // Offloaded, because this may be the replication thread.
                 let opening = move || open(&replica, &commands, staged, guard, &mut to.batch());
                 let opened = self.replica.executor().aside(opening).await;
                 opened.unwrap_or(Err(Again::Unknown))?;
@@ -248,7 +248,7 @@ impl Router {
         }
         let needed = submission.batch().engine_version();
         if !self.replica.takes_version(needed) {
-            // A new shard, or its new leader, has the switch in a moment.
+            // A new shard or leader switches to the engine version shortly.
             return Err(
                 match self.replica.all_have_fourth_engine() || !self.replica.is_in_term() {
                     true => Again::Soon,
@@ -265,7 +265,7 @@ impl Router {
         Ok(Some(answer))
     }
 
-    /// Returns once the pages are in memory that another node's reads will need.
+    /// Prefetches the pages that forwarded reads need.
     async fn fetch_pages(&self, submission: &Submission) {
         let sent = submission.batch().sent();
         let mut wanted = Wanted::of(&self.replica);
@@ -275,15 +275,15 @@ impl Router {
         wanted.fetch().await;
     }
 
-    /// Answers reads, under as many holds of the lock as a connection's own thread takes, and lets
-    /// others have their turn in between: this may be the thread that carries what is replicated.
+    /// Answers reads in the same lock-sized runs as a connection, yielding in between, because this
+    /// may be the replication thread.
     pub(super) async fn answer_reads(&self, submission: &Submission, stats: &Stats) {
         if let Err(fatal) = self.try_reads(submission, None, stats).await {
             submission.batch().fail(&format!("CORRUPT {fatal}"));
         }
     }
 
-    /// The same at the time `now_ms`, or else at this node's. It ends at damage.
+    /// Like [`Self::answer_reads`], at `now_ms` or else the local time. Fails on corruption.
     pub(super) async fn try_reads(
         &self,
         submission: &Submission,
@@ -291,7 +291,8 @@ impl Router {
         stats: &Stats,
     ) -> Result<(), Fatal> {
         self.answer_or_pin(submission, now_ms, stats).await?;
-        // Keys may be given to another shard between the look at a read and its pin, which would not show them.
+        // Keys may migrate between a read's ownership check and its pin, which would then miss
+        // them.
         while submission.batch().defers_keys_of_others() {
             self.answer_or_pin(submission, now_ms, stats).await?;
         }
@@ -323,12 +324,12 @@ impl Router {
     fn answer_some(&self, batch: &mut Batch, now_ms: u64, upto: &mut Upto) -> Result<bool, Fatal> {
         let engine = self.replica.read_data();
         let now_ms = now_ms.max(engine.store().clock_ms());
-        // Draws of reads are not to be repeated by anybody.
+        // Reads are never replayed, so the seed can be random.
         let at = At { now_ms, seed: entropy::random_u64() };
         batch.answer_reads(&engine, &at, upto)
     }
 
-    /// The next piece of a long answer; what of it is a read that was put off is read now.
+    /// Returns the next chunk of a large reply, running any deferred reads in it.
     async fn next_piece(&self, place: (NodeId, u64)) -> Result<Forwarded, Refused> {
         let mut left = self.pending.take(place.0, place.1)?;
         let mut piece = Vec::new();
@@ -367,7 +368,7 @@ fn done() -> Forwarded {
     Forwarded::Done { count: 0, flags: 0, payload: Bytes::new() }
 }
 
-/// Fills a batch with commands whose operations were too long for a message, and lie staged.
+/// Fills a batch with commands that were staged because they exceed a message.
 fn open(
     replica: &Replica,
     commands: &Commands,

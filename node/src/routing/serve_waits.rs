@@ -1,5 +1,5 @@
-//! What the leader of a shard does for clients of other nodes that wait for keys: it has them in its line, and
-//! tells their nodes what was found for them.
+//! The leader's side of blocking commands from other nodes: queues their clients and reports
+//! deliveries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use crate::shard::waiters::hand_over::Addressee;
 use crate::shard::waiters::{WaitEnd, Waiter};
 use crate::transport::refused;
 
-/// A node that asks what was found is answered after so long though nothing was.
+/// How long a poll for deliveries is held without any.
 pub(super) const HOLD: Duration = Duration::from_millis(500);
-/// After so long without a word from a node nothing more is handed to its clients.
+/// A node's clients get no more deliveries after this much silence from it.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Between two looks whether a node was silent, and whether its clients are forgotten.
+/// Interval between checks for silent nodes.
 const LOOK: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// In the answer to [`Ask::Withdraw`]: nothing was found, something was, and nobody knows.
+/// Results of [`Ask::Withdraw`]: no delivery, a delivery, or unknown.
 const NOTHING: u32 = 0;
 const SOMETHING: u32 = 1;
 const UNKNOWN: u32 = 2;
@@ -37,7 +37,7 @@ fn unknown() -> Refused {
 }
 
 impl Router {
-    /// An answer of any length.
+    /// Builds a reply, chunked if it is large.
     fn answer_waits(
         &self,
         to: NodeId,
@@ -84,7 +84,7 @@ impl Router {
         }
     }
 
-    /// The line for clients of a node, one of whose waits this is; None where this node does not lead.
+    /// Returns the wait queue for the node that owns `wait`, or `None` if this node does not lead.
     async fn line_of(&self, from: NodeId, wait: u64) -> Option<LineId> {
         let (replica, start) = (&self.replica, self.now());
         loop {
@@ -99,7 +99,7 @@ impl Router {
         }
     }
 
-    /// Has a client's operation tried, and the client stand in line if that finds nothing.
+    /// Tries a client's operation, and queues the client if it would block.
     async fn enqueue(
         &self,
         from: NodeId,
@@ -146,7 +146,7 @@ impl Router {
         Ok(())
     }
 
-    /// Has a client leave the line, and says what was found for it behind the entry `since`.
+    /// Removes a client from the queue and reports any delivery after the entry `since`.
     async fn withdraw(&self, who: Addressee, since: LogIndex) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
         let known = waiters.client(who);
@@ -158,9 +158,9 @@ impl Router {
                 _ => return Ok(self.nobody()),
             }
         } else {
-            // A request for a place in line may yet come.
+            // Its enqueue request may still arrive.
             waiters.end_unheard(who);
-            // It may stand in line with another, who leads by now.
+            // The client may be queued at a newer leader.
             let leads = self.replica.leads() && self.replica.is_in_term();
             if !leads || self.replica.lease().is_none() && !self.replica.confirm().await {
                 return Ok(self.nobody());
@@ -180,7 +180,7 @@ impl Router {
         }
     }
 
-    /// Tells a node what was found for its clients, one of whose waits this is, once there is something.
+    /// Serves a long poll for the deliveries to the node that owns `wait`.
     async fn tell_found(
         &self,
         from: NodeId,
@@ -210,7 +210,7 @@ impl Router {
                         Role::Leader => Some(replica.status().node),
                         Role::Follower(leader) => leader,
                     };
-                    // That an earlier line is no more is told with the last that was found for who stood in it.
+                    // Report the end of an older queue only together with its last deliveries.
                     let line = match upto < applied {
                         true => LineId { number: known.number.max(1), ..known },
                         false => line,
@@ -230,7 +230,7 @@ impl Router {
         }
     }
 
-    /// Forgets for ever the clients of nodes that are silent.
+    /// Drops the blocked clients of silent nodes. Never returns.
     pub async fn keep_line(&self) {
         loop {
             self.rest(LOOK).await;
@@ -240,7 +240,7 @@ impl Router {
         }
     }
 
-    /// The same as [`Router::enqueue`] for a node that reads from its own replica what is found.
+    /// [`Router::enqueue`] for older builds, which read deliveries from their own replica.
     async fn enqueue_older(&self, from: NodeId, commands: &Commands) -> Result<Forwarded, Refused> {
         let waiters = &self.replica.waiters;
         let stands = Forwarded::Done { count: 0, flags: WAIT, payload: Default::default() };
@@ -264,20 +264,20 @@ impl Router {
         }
     }
 
-    /// Has a client of such a node leave the line. Whatever was agreed on for it stands in the log up to the entry
-    /// that the answer names.
+    /// Dequeues a client of an older build. Any delivery to it is in the log up to the returned
+    /// index.
     async fn leave_older(&self, node: NodeId, session: u64) -> Forwarded {
         let waiters = &self.replica.waiters;
         if let Some(waiter) = waiters.client(Addressee { node, wait: session }) {
             waiters.leave(&waiter);
-            // If it is never known the asker gives up by itself.
+            // If this never resolves, the caller times out.
             let _ = self.in_time(waiter.end()).await;
         }
         let last = self.replica.status().last.unwrap_or_default();
         Forwarded::Done { count: 1, flags: LEAVE, payload: last.0.to_le_bytes().to_vec().into() }
     }
 
-    /// Waits for what a leader with a majority does soon.
+    /// Awaits `done` for at most the request timeout.
     pub(super) async fn in_time<T>(&self, done: impl Future<Output = T>) -> Result<T, Lost> {
         tokio::select! {
             biased;

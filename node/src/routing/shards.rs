@@ -1,7 +1,7 @@
-//! The shards, and the way to each. Where the data are spread, the table says which shard has which keys.
+//! The routing table: the route to each shard and, for sharded data, the key ownership.
 //!
-//! What the table says of a key may be old: the shard itself knows whether it has it, and whoever was sent
-//! to the wrong one tries the other that comes into question. So a look-up costs nothing but a look.
+//! The table may be stale. Each shard checks its own ownership, and a misrouted request tries the
+//! other candidate. Lookups therefore need no coordination.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use crate::shard::recovery::LONE_NODE;
 use crate::shard::replica::{Replica, Role};
 use crate::transport::CallError;
 
-/// The way to a shard.
+/// The route to a shard.
 #[derive(Clone, Debug)]
 pub enum Way {
     /// This node has a replica of it.
     Here(Arc<Router>),
-    /// Others have.
+    /// Only other nodes have replicas.
     There(Arc<RemoteShard>),
 }
 
@@ -48,7 +48,7 @@ impl Way {
         }
     }
 
-    /// Who leads it, as far as this node knows.
+    /// Returns the presumed leader.
     pub fn leader(&self) -> Option<NodeId> {
         match self {
             Way::Here(router) => match router.replica().role() {
@@ -75,7 +75,8 @@ impl Way {
         }
     }
 
-    /// Answers reads by what this node has, however old that is; false if it has nothing.
+    /// Answers reads from the local replica, however stale. Returns false if there is no usable
+    /// one.
     pub async fn read_stale(&self, submission: &Submission, stats: &Stats) -> bool {
         let Way::Here(router) = self else { return false };
         let may = router.replica().is_filled() && submission.batch().is_read_only();
@@ -88,7 +89,7 @@ impl Way {
     /// As [`Router::fetch_rest`].
     ///
     /// # Errors
-    /// It is not to be had; what was executed has been.
+    /// The rest is unavailable. The commands were still executed.
     pub async fn fetch_rest(&self, from: Ticket) -> Result<(Bytes, Option<Ticket>), CallError> {
         match self {
             Way::Here(router) => router.fetch_rest(from).await,
@@ -125,18 +126,18 @@ impl Way {
 /// Which shard has which keys, as far as this node knows.
 #[derive(Debug)]
 pub struct Table {
-    /// What the cluster has agreed on.
+    /// The committed shard map.
     pub map: ShardMap,
-    /// Whether some keys have yet to move.
+    /// Whether a migration is in progress.
     pub is_moving: bool,
     ways: BTreeMap<ShardId, Way>,
-    /// The way to each shard's other nodes, the same in all tables.
+    /// Each shard's remote route, shared by all versions of the table.
     remotes: BTreeMap<ShardId, Arc<RemoteShard>>,
-    /// The shard that had a unit when it was last asked for.
+    /// The last known owner of each unit.
     holders: Box<[AtomicU32]>,
 }
 
-/// The ways to all shards, and to their other nodes.
+/// The preferred and the remote routes of all shards.
 type Ways = (BTreeMap<ShardId, Way>, BTreeMap<ShardId, Arc<RemoteShard>>);
 
 impl Table {
@@ -144,7 +145,7 @@ impl Table {
         let holder = |unit: Unit| {
             let owned = map.owner(unit);
             let known = before.map(|before| before.holder(unit));
-            // What has yet to move is where it was.
+            // Assume that a migrating unit is still at its source.
             let holder = known.filter(|known| [owned.shard, owned.before].contains(known));
             AtomicU32::new(holder.unwrap_or(owned.before).0)
         };
@@ -159,27 +160,27 @@ impl Table {
         ShardId(holder.map_or(0, |holder| holder.load(Ordering::Relaxed)))
     }
 
-    /// The way to a shard.
+    /// Returns the route to a shard.
     pub fn way(&self, shard: ShardId) -> Option<&Way> {
         self.ways.get(&shard)
     }
 
-    /// The ways to all shards that hold data.
+    /// Returns the routes to all shards that hold data.
     pub fn ways(&self) -> impl Iterator<Item = &Way> {
         self.ways.values()
     }
 
-    /// The ways to the other nodes of each shard but the first, which all nodes have.
+    /// Returns the remote route of each shard but the first, which all nodes have.
     pub fn remotes(&self) -> impl Iterator<Item = &Arc<RemoteShard>> {
         self.remotes.values()
     }
 
-    /// The ways to those that have keys of a database.
+    /// Returns the routes to the shards that hold keys of `db`.
     pub fn ways_of(&self, db: u64) -> impl Iterator<Item = &Way> {
         self.map.shards_of(db).into_iter().filter_map(|shard| self.ways.get(&shard))
     }
 
-    /// Takes note that `shard` does not have a unit: the other that may have it is asked next.
+    /// Records that `shard` does not own `unit`, so that the other candidate is tried next.
     pub fn note_elsewhere(&self, unit: Unit, shard: ShardId) {
         let owned = self.map.owner(unit);
         let other = if owned.shard == shard { owned.before } else { owned.shard };
@@ -189,23 +190,23 @@ impl Table {
     }
 }
 
-/// All shards of the cluster. Clones are the same.
+/// A shared handle to all shards of the cluster.
 #[derive(Clone, Debug)]
 pub struct Shards(Arc<Known>);
 
 #[derive(Debug)]
 struct Known {
     first: Arc<Router>,
-    /// The way to its other nodes.
+    /// The first shard's remote route.
     first_remote: Arc<RemoteShard>,
     /// This node's replicas of the others.
     others: RwLock<BTreeMap<ShardId, Arc<Router>>>,
-    /// The data are spread: the table says where.
+    /// The data is sharded according to `table`.
     is_spread: AtomicBool,
     table: RwLock<Arc<Table>>,
-    /// Rises when the table is exchanged.
+    /// Incremented when the table is replaced.
     version: AtomicU64,
-    /// Tells that to those who wait for keys.
+    /// Notifies blocked clients of a new table.
     changes: watch::Sender<u64>,
 }
 
@@ -232,45 +233,45 @@ impl Shards {
         }))
     }
 
-    /// The one that the cluster began with: it has all keys until they are spread, and always what each
-    /// node must know.
+    /// Returns the first shard, which holds the cluster's metadata, and all keys until they are
+    /// sharded.
     #[inline]
     pub fn first(&self) -> &Arc<Router> {
         &self.0.first
     }
 
-    /// Whether the data are spread over several.
+    /// Whether the data is sharded.
     #[inline]
     pub fn is_spread(&self) -> bool {
         self.0.is_spread.load(Ordering::Acquire)
     }
 
-    /// Rises when [`Shards::table`] does not say any more what it said.
+    /// Returns a counter that increases whenever [`Shards::table`] is replaced.
     #[inline]
     pub fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
     }
 
-    /// Returns once the data are spread.
+    /// Returns once the data is sharded.
     pub async fn are_spread(&self) {
         let mut changes = self.changes();
         while !self.is_spread() {
-            // It lives as long as this does.
+            // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
     }
 
-    /// Tells whoever waits for it that the table was exchanged.
+    /// Subscribes to replacements of the table.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
     }
 
-    /// Which shard has which keys.
+    /// Returns the routing table.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.0.table.read())
     }
 
-    /// The way to a shard's leader, wherever that is.
+    /// Returns a shard's remote route.
     pub fn remote(&self, id: ShardId) -> Option<Arc<RemoteShard>> {
         match self.0.first.replica().shard() == id {
             true => Some(Arc::clone(&self.0.first_remote)),
@@ -278,13 +279,13 @@ impl Shards {
         }
     }
 
-    /// The same of all shards.
+    /// Returns the remote routes of all shards.
     pub fn remotes(&self) -> Vec<Arc<RemoteShard>> {
         let (first, table) = (&self.0.first_remote, self.table());
         [first].into_iter().chain(table.remotes.values()).cloned().collect()
     }
 
-    /// This node's replica of a shard, as others reach it.
+    /// Returns the router of a shard's local replica.
     pub fn by_id(&self, id: ShardId) -> Option<Arc<Router>> {
         match self.0.first.replica().shard() == id {
             true => Some(Arc::clone(&self.0.first)),
@@ -292,13 +293,14 @@ impl Shards {
         }
     }
 
-    /// Those that this node has a replica of.
+    /// Returns the routers of all local replicas.
     pub fn here(&self) -> Vec<Arc<Router>> {
         let others = self.0.others.read();
         [&self.0.first].into_iter().chain(others.values()).cloned().collect()
     }
 
-    /// Those of them that hold data: the first only while it is the only one.
+    /// Returns the local replicas that hold data. The first shard counts only while unsharded or
+    /// during a migration.
     pub fn with_data(&self) -> Vec<Arc<Router>> {
         let mut here = self.here();
         if self.is_spread() && !self.table().map.is_moving() {
@@ -307,20 +309,20 @@ impl Shards {
         here
     }
 
-    /// This node has a replica of another shard from now on.
+    /// Registers a new local replica.
     pub fn add(&self, replica: Arc<Replica>) -> Arc<Router> {
         let router = Router::new(replica);
         self.put_back(Arc::clone(&router));
         router
     }
 
-    /// It has a replica again that [`remove`](Self::remove) took away.
+    /// Undoes [`remove`](Self::remove).
     pub fn put_back(&self, router: Arc<Router>) {
         self.0.others.write().insert(router.replica().shard(), router);
         self.exchange(None);
     }
 
-    /// It has none any more.
+    /// Unregisters a local replica.
     pub fn remove(&self, shard: ShardId) {
         self.0.others.write().remove(&shard);
         self.exchange(None);
@@ -331,7 +333,7 @@ impl Shards {
         !self.is_spread() || self.table().ways().all(|way| way.replica().is_some())
     }
 
-    /// Goes by what the cluster has agreed on.
+    /// Adopts a committed shard map.
     pub fn follow(&self, map: ShardMap) {
         self.exchange(Some(map));
     }
@@ -339,13 +341,13 @@ impl Shards {
     fn exchange(&self, map: Option<ShardMap>) {
         let mut table = self.0.table.write();
         if map.as_ref().is_some_and(|map| map.revision < table.map.revision) {
-            // Two have read it, and this one was slower.
+            // A concurrent reader has installed a newer map.
             return;
         }
         let map = map.unwrap_or_else(|| table.map.clone());
         let (near, others) = (self.0.first.replica(), self.0.others.read());
         let (mut ways, mut remotes) = (BTreeMap::new(), BTreeMap::new());
-        // What has yet to move is in the first shard still.
+        // Keys that have not migrated yet are still in the first shard.
         ways.insert(near.shard(), Way::Here(Arc::clone(&self.0.first)));
         for (shard, placed) in &map.shards {
             let new = || Arc::new(RemoteShard::new(*shard, Arc::clone(near)));

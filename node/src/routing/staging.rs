@@ -1,10 +1,10 @@
-//! Long arguments go ahead of their command, in pieces, so that no log record is huge.
+//! Stages large arguments in chunks ahead of their command, to keep log records small.
 //!
-//! A 512 MiB value would otherwise be one record, one copy in memory and one long hold of the lock.
-//! Its pieces are operations that append to a hidden database; the command's own operation then
-//! names the stage instead of the bytes. The client sees one command: nothing shows before it.
+//! A 512 MiB value would otherwise be one record, one copy in memory and one long lock hold. Each
+//! chunk is an operation that appends to a hidden database, and the command then references the
+//! stage. Clients see one atomic command.
 //!
-//! Of many short arguments, and of scripts, the whole operation is staged.
+//! For scripts and commands with many small arguments, the whole operation is staged.
 
 use std::sync::Arc;
 
@@ -24,30 +24,30 @@ use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
 
-/// Bytes of a write's arguments from which some are staged.
+/// Total argument size at which staging starts.
 const STAGE_FROM_BYTES: usize = 1 << 20;
-/// Pieces that are proposed together.
+/// Chunks per proposal.
 const PIECES_AT_ONCE: usize = 4;
-/// A piece on a lone node in memory, which does all the work in the client's thread: its other clients wait for one
-/// piece, and that stays in the processor's cache from its first copy to its second.
+/// Chunk size on an in-memory standalone node, which does all the work on the client's thread.
+/// Other clients wait for one chunk, and it stays in the CPU cache between its two copies.
 const PIECE_BYTES_IN_PLACE: usize = 15 * CHUNK_BYTES;
-/// Bytes of an operation beside its piece, at most.
+/// Maximum overhead of a chunk's operation.
 const HEAD_BYTES: usize = 64;
-/// Bytes that the command's own operation may keep after its long arguments are staged.
+/// Maximum size of the command's own operation after staging.
 pub const OPERATION_BYTES: usize = RECORD_BYTES;
-/// Arguments at least this long are staged; shorter ones only when that does not suffice.
+/// Size thresholds for staging an argument, tried in order until the operation fits.
 const LENGTHS: [usize; 4] = [1 << 20, 64 << 10, 4 << 10, 256];
 
-/// A write that is too long for one operation.
+/// A write that is too large for one operation.
 #[derive(Clone, Copy)]
 pub struct Write<'a> {
-    /// Its row.
+    /// Its command table entry.
     pub spec: &'static Spec,
     /// The database.
     pub db: u64,
     /// The request.
     pub argv: Argv<'a>,
-    /// Who sent it, where it is a script and that user may not do everything.
+    /// The sender, if this is a script from a restricted user.
     pub user: Option<&'a [u8]>,
     /// The client's connection.
     pub session: u64,
@@ -55,7 +55,7 @@ pub struct Write<'a> {
     pub proto: Proto,
     /// Its reply is dropped.
     pub silent: bool,
-    /// The name that its client has given it.
+    /// The client's dedup id.
     pub once: Option<Once>,
 }
 
@@ -65,16 +65,16 @@ pub fn is_needed(argv: Argv<'_>) -> bool {
     argv.total_bytes() >= STAGE_FROM_BYTES
 }
 
-/// Whether a write is too long for one operation, none of its arguments staged.
+/// Whether a write is too large for one operation without staging.
 pub fn is_too_long(argv: Argv<'_>) -> bool {
     argv.total_bytes() + argv.len() * 4 > OPERATION_BYTES
 }
 
-/// Stages the long arguments of `write`, or all of it, and proposes it; its reply is then in the way's
-/// batch, which must be empty at the start.
+/// Stages the large arguments of `write`, or all of it, and proposes it. The reply is left in the
+/// client's batch, which must start empty.
 ///
 /// # Errors
-/// There is no room for the stage. Nothing of it has happened then, and the batch is empty.
+/// There is no space for the stage. The write has no effect, and the batch is empty.
 pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), WireError> {
     let commands = [(write.spec, write.argv)];
     check_fits(way.local(), write.argv.total_bytes(), &commands)?;

@@ -1,7 +1,7 @@
-//! Changes the map of the shards: the leader of the first shard does, and nobody else.
+//! The coordinator: the first shard's leader, and the only writer of the shard map.
 //!
-//! Each change follows the map that it was made from, or is not taken (`_SHARDMAP`). Whatever is begun stands in
-//! the map, and so does what is over: a leader that comes anew goes on where the last one was.
+//! Each change is a compare-and-swap on the map's revision (`_SHARDMAP`). The map records all
+//! started and completed work, so a new coordinator resumes where the last one stopped.
 
 use std::time::Duration;
 
@@ -23,40 +23,40 @@ use crate::shard::batch::Submission;
 use crate::shard::replica::{GroupMember, Role};
 use crate::transport::{Call, CallError, Class};
 
-/// Between two looks at what has come to its end, and what is to be done next.
+/// Interval between planning passes.
 const LOOK: Duration = Duration::from_millis(100);
-/// What a node said of itself that long ago does not count any more.
+/// A status report of this age is ignored.
 const OLD: Duration = Duration::from_secs(3);
-/// No change waits for a node that has been silent for so long. A restart is mostly over by then.
+/// Changes stop waiting for a node after this much silence, which covers most restarts.
 const LOST: Duration = Duration::from_secs(10);
-/// How long shards wait to be placed until all nodes have said how they stand.
+/// How long placement waits for status reports from all nodes.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
-/// For so long a node must seem to lack something before it gets it.
+/// How long an action must stay due before it starts.
 const STEADY: Duration = Duration::from_secs(1);
-/// Into so many grains the smallest node's memory is divided when shards are weighed against each other.
+/// Shard sizes are compared in units of the smallest node's memory divided by this.
 pub(super) const GRAINS: u64 = 64;
-/// How long an order may take: it waits for nothing but an agreement.
+/// Timeout of an admin command, which only waits for a commit.
 pub const ORDER_WITHIN: Duration = Duration::from_secs(10);
 
-/// What an operator wants.
+/// An operator's command to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Spread the data over so many shards.
+    /// Reshard to this number of shards.
     Shards(usize),
-    /// Have so many replicas of each.
+    /// Set the replication factor.
     Replicas(u16),
-    /// Empty a node, or let it have replicas again.
+    /// Start (true) or cancel (false) draining a node.
     Drain(NodeId, bool),
-    /// Have a replica of a shard on another node.
+    /// Move a shard's replica from the first node to the second.
     Move(ShardId, NodeId, NodeId),
-    /// Have another node lead the first shard.
+    /// Transfer leadership of the first shard.
     HandOver,
     /// Remove a member that no shard needs.
     Remove(NodeId),
 }
 
 impl Order {
-    /// As it travels to whoever steers.
+    /// Returns the wire form sent to the coordinator.
     pub fn encode(&self) -> String {
         match self {
             Order::Shards(count) => format!("shards {count}"),
@@ -88,7 +88,7 @@ impl Order {
 }
 
 impl Keeper {
-    /// Steers whenever this node is the one to do it.
+    /// Runs the planning loop whenever this node is the coordinator.
     pub(super) async fn steer(&self) {
         loop {
             if self.settings.shards < 2 {
@@ -125,7 +125,7 @@ impl Keeper {
         };
         if self.settings.shards > 1
             && first.takes_version(2)
-            // A client may have been quicker than this.
+            // A client may already have written to a new cluster.
             && (self.settings.is_new || is_empty())
             && let Err(why) = self.obey(Order::Shards(self.settings.shards)).await
         {
@@ -134,12 +134,12 @@ impl Keeper {
         }
     }
 
-    /// The map as this node's replica of the first shard has it.
+    /// Returns the map stored in the local replica of the first shard.
     pub(super) fn kept_map(&self) -> Option<ShardMap> {
         read_shard_map(&self.shards.first().replica().read().store().view())
     }
 
-    /// Has the cluster agree on a map that was made from the last one.
+    /// Commits `map`, which must derive from the latest revision.
     pub(super) async fn agree(&self, mut map: ShardMap) -> Result<(), String> {
         map.revision += 1;
         let mut submission = Submission::new();
@@ -164,7 +164,7 @@ impl Keeper {
         }
     }
 
-    /// Takes note of what is over, and begins what is due. Returns a line about each change that is taken back.
+    /// Records completed changes and starts new ones. Returns a log message for each rollback.
     fn go_on(&self, map: &mut ShardMap) -> Vec<String> {
         let seen = self.seen(map);
         plan::take_note(map, &seen);
@@ -178,8 +178,8 @@ impl Keeper {
         lines
     }
 
-    /// Those of the actions that have been due for a while. While keys are written, what the nodes say of
-    /// themselves is of different moments, and seems uneven where it is not.
+    /// Returns the actions that have been due for a while. Under writes, reports taken at different
+    /// times can show a false imbalance.
     fn steady(&self, actions: Vec<Action>) -> Vec<Action> {
         let goal = |action: &Action| match action {
             Action::Move { to, .. } => *to,
@@ -194,8 +194,8 @@ impl Keeper {
         actions.into_iter().filter(is_steady).collect()
     }
 
-    /// Whether each node has said how it stands, or is away for a while: who has just come to steer, or to the
-    /// cluster, would look as if nobody were there.
+    /// Whether every node has a fresh report or has been down for a while. Otherwise a new
+    /// coordinator would see healthy nodes as absent.
     fn knows_all(&self) -> bool {
         let (now, standings) = (self.now(), self.standings.all());
         self.shards.first().replica().members().iter().all(|member| {
@@ -206,8 +206,8 @@ impl Keeper {
         })
     }
 
-    /// Waits until that is so: shards that are placed while others are silent for a moment would all lie on this
-    /// node.
+    /// Waits for all status reports. Shards placed while other nodes are briefly silent would all
+    /// land on this node.
     async fn await_all(&self) -> Result<(), String> {
         let start = self.now();
         while self.peers.is_some() && !self.knows_all() {
@@ -253,10 +253,10 @@ impl Keeper {
         }
     }
 
-    /// Does what an operator wants, or has whoever steers do it; a line about what comes of it.
+    /// Executes an admin command, or forwards it to the coordinator. Returns a one-line result.
     ///
     /// # Errors
-    /// Why not.
+    /// The command is rejected, or its outcome is unknown.
     pub async fn order(&self, order: Order) -> Result<String, String> {
         let start = self.now();
         while self.now() - start < ORDER_WITHIN {
@@ -282,7 +282,7 @@ impl Keeper {
         Err("nobody leads the cluster: a majority of its nodes cannot be reached".to_owned())
     }
 
-    /// Sends an order to the coordinator, and returns its answer if it gives one.
+    /// Sends an encoded command to the coordinator and returns its answer, if any.
     pub(super) async fn send_order(
         &self,
         to: NodeId,
@@ -304,7 +304,7 @@ impl Keeper {
         })
     }
 
-    /// Answers another node that asks for that; None when this one does not steer.
+    /// Executes a forwarded command. Returns `None` if this node is not the coordinator.
     pub async fn obey_text(&self, text: &[u8]) -> Option<Reply> {
         if !self.steers() {
             return None;

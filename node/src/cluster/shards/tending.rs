@@ -1,4 +1,4 @@
-//! Brings the group of each shard that this node leads to the nodes that the map places it on.
+//! Reconciles the membership of each shard that this node leads with the map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use super::standing::is_half_way;
 use crate::raft::runtime::Instant;
 use crate::shard::replica::{GroupMember, Replica};
 
-/// Between two looks.
 const LOOK: Duration = Duration::from_millis(200);
-/// Between two attempts to hand a shard's leadership to the node that is to have it.
+/// Interval between attempts to transfer leadership to the preferred node.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
-/// What a shard's leader does next.
+/// The next membership action of a shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// These nodes become voters, all at once. Those of `leaving` that do not answer then go in the same change.
+    /// Promote these nodes together. Unreachable members of `leaving` are removed in the same
+    /// change.
     Admit { nodes: Vec<NodeId>, leaving: BTreeSet<NodeId> },
-    /// This member goes.
+    /// Remove this member.
     Remove(NodeId),
-    /// Another voter leads: this one, or any.
+    /// Transfer leadership to this voter, or to any.
     HandOver(Option<NodeId>),
 }
 
@@ -40,16 +40,17 @@ pub(super) fn next_step(
     let missing: Vec<NodeId> = placed.nodes.iter().copied().filter(|node| !votes(node)).collect();
     let surplus = members.iter().filter(|m| m.node != own && !placed.nodes.contains(&m.node));
     if !missing.is_empty() {
-        // The map is about to strike a node that has left the cluster.
+        // A node that has left the cluster is about to be removed from the map.
         let are_known = missing.iter().all(|node| is_known(*node));
         let leaving = surplus.map(|member| member.node).collect();
         return are_known.then_some(Step::Admit { nodes: missing, leaving });
     }
-    // A silent member goes first: the others may be needed to agree on that.
+    // Remove an unreachable member first: the others may be needed for the quorum.
     if let Some(member) = surplus.min_by_key(|member| member.is_there()) {
         return Some(Step::Remove(member.node));
     }
-    // The first of the nodes is to lead. A leader that is to go has another lead, which then takes it out.
+    // The first node is the preferred leader. A departing leader transfers leadership, and its
+    // successor removes it.
     let is_there = |node: &NodeId| members.iter().any(|m| m.node == *node && m.is_there());
     let first = placed.nodes.first().copied().filter(|node| is_there(node) && is_known(*node));
     let leads_on = placed.nodes.contains(&own) && first.is_none_or(|first| first == own);
@@ -57,7 +58,7 @@ pub(super) fn next_step(
 }
 
 impl Keeper {
-    /// Tends all groups for as long as the node runs.
+    /// Reconciles all groups that this node leads, forever.
     pub(super) async fn tend(&self) {
         if self.peers.is_none() {
             return;
@@ -83,13 +84,13 @@ impl Keeper {
         let first = self.shards.first().replica();
         let (members, known) = (replica.members(), first.members());
         let address = |node: NodeId| known.iter().find(|m| m.node == node).map(|m| &m.address);
-        // One change after the other: the leader stays until it is over. And a map from before the last start would
-        // undo what was done since.
+        // One change at a time, with no leadership transfer during it. Also, a stale map from
+        // before the restart would undo newer changes.
         if is_half_way(replica, &members) || !first.has_caught_up() {
             return;
         }
         let step = if first.is_taken_out() {
-            // This node hears of no further map, and nobody asks it how its shards stand.
+            // A removed node gets no map updates, and is no longer polled for its shards' status.
             Some(Step::HandOver(None))
         } else {
             self.readdress(replica, &members, &known).await;
@@ -113,7 +114,7 @@ impl Keeper {
         }
     }
 
-    /// Has a group know its members where the first shard's does.
+    /// Copies changed member addresses from the first shard's group.
     async fn readdress(
         &self,
         replica: &Arc<Replica>,

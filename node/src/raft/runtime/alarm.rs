@@ -7,13 +7,13 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Instant;
 
-/// The thread is looking for the next timer: each that is set meanwhile rings.
+/// Sentinel while the thread searches for the next timer, so that every new timer rings.
 const LOOKING: u64 = u64::MAX;
 
-/// Rung when there is something to do before the thread meant to look again.
+/// Wakes the timer thread before its planned wake-up time.
 #[derive(Debug, Default)]
 pub struct Alarm {
-    /// Until when the thread waits, by the executors' clock; 0 while it is at work.
+    /// The thread's planned wake-up time, on the executors' clock; 0 while it runs.
     until: AtomicU64,
     rung: Mutex<bool>,
     ring: Condvar,
@@ -26,14 +26,15 @@ impl Alarm {
         self.ring.notify_one();
     }
 
-    /// Takes note that a timer was set.
+    /// Rings if a new timer is due before the planned wake-up.
     pub(super) fn note_timer(&self, at: Instant) {
         if at.0 < self.until.load(Ordering::SeqCst) {
             self.ring();
         }
     }
 
-    /// The same without a timer: has the thread look again by then. One that is at work may have looked already.
+    /// Ensures that the thread wakes by `at`. Also rings if it is running, since it may have
+    /// checked already.
     pub(super) fn ring_by(&self, at: Instant) {
         let until = self.until.load(Ordering::SeqCst);
         if until == 0 || at.0 < until {
@@ -41,7 +42,7 @@ impl Alarm {
         }
     }
 
-    /// Waits until the next timer, which `next` tells, for `longest`, or until it is rung.
+    /// Waits until the timer returned by `next` or a ring, for at most `longest`.
     pub(super) fn wait(
         &self,
         now: impl Fn() -> Instant,

@@ -1,7 +1,7 @@
-//! What openraft's tasks tell each other: a queue of many senders and one receiver.
+//! The MPSC channel between openraft's tasks.
 //!
-//! The tasks of a group run one at a time on one thread, so a queue under a lock is never contended;
-//! tokio's, made for many cores, took a tenth of a lone node's processor time for a write.
+//! A group's tasks run one at a time, so a locked queue is never contended. Tokio's channel, built
+//! for many cores, costs a tenth of a standalone node's CPU time per write.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -19,7 +19,7 @@ pub struct GroupMpsc;
 
 struct Shared<T> {
     queue: Mutex<Queue<T>>,
-    /// Messages that may lie in it.
+    /// Maximum number of queued messages.
     capacity: usize,
     senders: AtomicUsize,
 }
@@ -34,7 +34,7 @@ struct Queue<T> {
 }
 
 impl<T> Shared<T> {
-    /// Puts the message in; it stays where it was when there is no room.
+    /// Enqueues `message`, or leaves it in place if the queue is full.
     fn poll_send(
         &self,
         message: &mut Option<T>,
@@ -67,7 +67,7 @@ impl<T> Shared<T> {
                 self.make_room(queue);
                 Poll::Ready(Some(message))
             }
-            // A message is there before its sender goes, so it would have been found.
+            // A sender enqueues before it is dropped, so no message can be missed.
             None if self.senders.load(Ordering::SeqCst) == 0 => Poll::Ready(None),
             None => {
                 if !queue.receiver.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
@@ -78,7 +78,7 @@ impl<T> Shared<T> {
         }
     }
 
-    /// Wakes all who wait for room: one of them may have gone, and would keep the place.
+    /// Wakes all blocked senders, since a single one may have been cancelled.
     fn make_room(&self, mut queue: parking_lot::MutexGuard<'_, Queue<T>>) {
         if !queue.waiting.is_empty() {
             let waiting = std::mem::take(&mut queue.waiting);
@@ -88,10 +88,10 @@ impl<T> Shared<T> {
     }
 }
 
-/// Puts messages in.
+/// The sending half.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Takes them out.
+/// The receiving half.
 pub struct Receiver<T>(Arc<Shared<T>>);
 
 /// Does not keep the queue open.
@@ -176,7 +176,7 @@ impl<T> Drop for Receiver<T> {
         let waiting = std::mem::take(&mut queue.waiting);
         drop(queue);
         waiting.into_iter().for_each(Waker::wake);
-        // Messages may tell somebody that they were dropped.
+        // Dropped outside the lock, because a message's destructor may notify others.
         drop(left);
     }
 }

@@ -1,7 +1,7 @@
-//! What those take from an executor who are not among its tasks: time, rest, chance.
+//! Time, sleep and randomness for code that is not one of the executor's tasks.
 //!
-//! On a real machine a connection's thread has a runtime of its own to sleep in; in a simulation
-//! everybody lives by the one clock that is moved by hand.
+//! On a real machine a connection sleeps on its thread's own runtime. In a simulation everything
+//! uses the one manual clock.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,39 +14,39 @@ use crate::ops::entropy::Seeds;
 use crate::raft::clock_sync::ClockSync;
 use crate::raft::runtime::{Clock, Executor, Task};
 
-/// The wall clock of a simulated machine when its other clock stands at zero.
+/// The simulated wall time at monotonic time zero.
 const SIMULATED_START_MS: u64 = 1_700_000_000_000;
 
-/// Where it matters if a machine stands still.
+/// A point at which a simulation may inject a process pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PausePoint {
-    /// It coordinates an operation on all shards, and is about to record it or to send a step.
+    /// The coordinator is about to record a cluster-wide operation or send one of its steps.
     BeforeStep,
-    /// It may read, by all it knows, and is about to.
+    /// A read has been permitted but not executed.
     BeforeRead,
-    /// It has read, and answers if it still leads.
+    /// A read has been executed, and is answered if the node still leads.
     AfterRead {
-        /// It is by a lease that it knows, and not by a round to its peers before it read.
+        /// Leadership was established by a lease rather than a quorum round.
         by_lease: bool,
     },
-    /// It has read as a follower, and will answer.
+    /// A follower read has been executed and will be answered.
     AfterFollowerRead,
 }
 
-/// The rest of a simulated machine, which moves by hand too.
+/// Hooks into a simulated machine.
 pub trait Machine: Send + Sync {
-    /// Does what its threads would while somebody waits for them: writes the log.
+    /// Does the work of background threads, such as writing the log, while the executor blocks.
     fn work(&self);
-    /// For how long it stands still at a place where that could matter, to which it has just come.
+    /// Returns how long to pause at this point.
     fn pause(&self, at: PausePoint) -> Duration;
-    /// Takes note that the node has taken a path which nothing else shows.
+    /// Records coverage of a code path that is otherwise unobservable.
     fn cover(&self, path: &'static str);
 }
 
 async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (sender, receiver) = oneshot::channel();
     let work = Arc::new(Mutex::new(Some(move || {
-        // Who asked may have gone: then nobody is to be told.
+        // The caller may have been cancelled.
         let _ = sender.send(work());
     })));
     let taken = Arc::clone(&work);
@@ -56,7 +56,7 @@ async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     };
     let thread = crate::ops::threads::named("cairn-aside");
     if thread.spawn(run).is_err() {
-        // Better late than never: the system has no thread left.
+        // No thread could be spawned, so run the work inline.
         let work = work.lock().take();
         work.into_iter().for_each(|work| work());
     }
@@ -64,14 +64,13 @@ async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
 }
 
 impl Executor {
-    /// Has `machine` simulated around it. To be set once.
+    /// Attaches a simulated machine. Call once.
     pub fn set_machine(&self, machine: Box<dyn Machine>) {
-        // A second one would be a mistake of the simulation; the first one stays.
+        // A second call would be a bug in the simulation; the first machine stays.
         let _ = self.machine.set(machine);
     }
 
-    /// Drops what the tasks of a simulation have left to do: tasks that wait for each other would
-    /// keep each other for ever.
+    /// Drops all tasks of a simulation, to break reference cycles between them.
     pub fn abandon(&self) {
         let tasks = self.simulated.as_ref().map(|tasks| std::mem::take(&mut *tasks.lock()));
         for task in tasks.unwrap_or_default().iter().filter_map(Weak::upgrade) {
@@ -80,7 +79,7 @@ impl Executor {
         self.ready.lock().clear();
     }
 
-    /// Takes note of a task that a simulation may abandon.
+    /// Registers a task for [`Self::abandon`].
     pub(super) fn keep_in_mind(&self, task: &Arc<Task>) {
         const PRUNE_AT: usize = 1024;
         let Some(tasks) = &self.simulated else { return };
@@ -91,18 +90,18 @@ impl Executor {
         tasks.push(Arc::downgrade(task));
     }
 
-    /// Milliseconds since the Unix epoch, as the group goes by them ([`crate::raft::clock_sync`]).
+    /// Returns the group's Unix time in milliseconds ([`crate::raft::clock_sync`]).
     #[inline]
     pub fn wall_ms(&self) -> u64 {
         self.clocks.agreed_ms(self.own_wall_ms(), || self.now())
     }
 
-    /// What the wall clocks of the group's members say.
+    /// Returns the members' wall clocks.
     pub(crate) fn clocks(&self) -> &ClockSync {
         &self.clocks
     }
 
-    /// What this machine's own wall clock says.
+    /// Returns this machine's wall time.
     pub(crate) fn own_wall_ms(&self) -> u64 {
         match self.clock {
             Clock::Boot => clock::wall_ms(),
@@ -110,7 +109,7 @@ impl Executor {
         }
     }
 
-    /// A stream of seeds that no other run draws from, or that this simulation repeats.
+    /// Returns a stream of seeds: unique in production, deterministic in a simulation.
     pub(crate) fn seeds(&self) -> Seeds {
         match self.clock {
             Clock::Boot => Seeds::new(),
@@ -118,8 +117,8 @@ impl Executor {
         }
     }
 
-    /// Lets the caller's other work go on for so long. On a machine's own clock to be called inside
-    /// of a tokio runtime, whose timers wake on the thread that sleeps.
+    /// Sleeps asynchronously. With the real clock it needs a tokio runtime, whose timers fire on
+    /// the calling thread.
     pub(crate) async fn rest(&self, duration: Duration) {
         match self.clock {
             Clock::Boot => tokio::time::sleep(duration).await,
@@ -127,8 +126,8 @@ impl Executor {
         }
     }
 
-    /// Runs what takes long where it holds nobody up, on a thread of its own; None when it panicked.
-    /// In a simulation others go on for a while before it is done.
+    /// Runs slow work on its own thread. Returns `None` if it panics. A simulation runs it after a
+    /// random delay.
     pub(crate) async fn aside<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -143,7 +142,8 @@ impl Executor {
         }
     }
 
-    /// The same for work that other tasks may block on: it begins before any of them runs.
+    /// Like [`Self::aside`], for work that other tasks may block on: it starts before any of them
+    /// runs.
     pub(crate) async fn aside_at_once<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -154,7 +154,7 @@ impl Executor {
         }
     }
 
-    /// Whether what need not be done aside is to be, now and then: in a simulation.
+    /// Whether to offload work that does not need it. Randomly true, in a simulation only.
     pub(crate) fn sets_aside_at_will(&self) -> bool {
         match self.clock {
             Clock::Boot => false,
@@ -162,7 +162,7 @@ impl Executor {
         }
     }
 
-    /// A place where it matters if the machine stands still: a simulation may have it do so.
+    /// Lets a simulation pause the node here.
     #[inline]
     pub(crate) async fn may_pause(&self, at: PausePoint) {
         if let Some(machine) = self.machine.get() {
@@ -181,7 +181,7 @@ impl Executor {
         }
     }
 
-    /// Does what the machine's other threads would do, where they are simulated.
+    /// Runs the simulated background threads. Returns false outside a simulation.
     pub(super) fn work_machine(&self) -> bool {
         self.machine.get().inspect(|machine| machine.work()).is_some()
     }

@@ -1,7 +1,7 @@
-//! Where openraft says how it stands: a value that many may look at and wait for.
+//! The watch channel through which openraft publishes its state.
 //!
-//! openraft writes a dozen of these for every entry, and hardly ever does anybody wait: tokio's,
-//! made for many waiters on many cores, took a sixth of a lone node's processor time for a write.
+//! openraft updates a dozen of these per entry, and they rarely have waiters. Tokio's channel,
+//! built for many waiters and cores, costs a sixth of a standalone node's CPU time per write.
 
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -46,7 +46,7 @@ impl<T> Shared<T> {
                 waiting.push(cx.waker().clone());
             }
         }
-        // Whoever changed it in between found nobody to wake.
+        // Recheck: a change before the waker was registered woke nothing.
         self.changed_since(seen).map_or(Poll::Pending, Poll::Ready)
     }
 
@@ -62,14 +62,14 @@ impl<T> Shared<T> {
 /// Changes the value.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Looks at the value, and waits for the next.
+/// Reads the value and awaits changes.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     /// The version that was seen last.
     seen: u64,
 }
 
-/// The value, which does not change meanwhile.
+/// A read guard on the value.
 pub struct Ref<'a, T>(RwLockReadGuard<'a, T>);
 
 impl<T> Deref for Ref<'_, T> {
@@ -104,7 +104,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<GroupWatch, T> for Sender<T> {
         }
         let mut value = Some(value);
         self.send_if_modified(|current| {
-            // What was there is dropped once nobody is kept from the value.
+            // The old value is dropped after the lock is released.
             std::mem::swap(current, value.as_mut().expect("a new value"));
             true
         });
@@ -134,7 +134,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<GroupWatch, T> for Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Whether nobody is left who could change the value.
+    /// Whether all senders are gone.
     pub fn is_orphaned(&self) -> bool {
         self.shared.senders.load(Ordering::SeqCst) == 0
     }

@@ -1,4 +1,4 @@
-//! A whole pool for a member that was away for longer than the log reaches, or is new.
+//! Snapshot transfer: sends a whole pool to a member that is new or behind the start of the log.
 
 pub mod offer;
 pub mod send;

@@ -1,11 +1,10 @@
-//! Pools that are offered to members, and entries that stay in the log although nothing here needs
-//! them: those behind such a pool. Were they purged before a member has the pool, it would need
-//! another one; and were another pool offered at every try, a member that a fault cuts off now and
-//! then would begin with it again and again. So for as long as much is written a pool would never
-//! arrive.
+//! The snapshot currently offered to members, and retention of the log entries after it.
 //!
-//! What is kept is bounded: once more has been written than it costs to send a pool anew, the offer
-//! is withdrawn.
+//! If those entries were purged during the transfer, the member would need another snapshot. If
+//! each attempt offered a new snapshot, a member on a flaky link would keep restarting. Either way,
+//! a transfer would never finish under heavy writes.
+//!
+//! Retention is bounded: the offer is withdrawn once the entries are larger than a new snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -17,20 +16,18 @@ use parking_lot::Mutex;
 
 use crate::raft::runtime::{Executor, Instant};
 
-/// How long a member may be silent that has begun with a pool, and how long one that has the pool
-/// may take to ask for the entries behind it. After that its leader keeps what it keeps for
-/// everybody.
+/// How long a member may be silent during a transfer, or take to request entries after it. Then
+/// normal log retention applies again.
 const CATCH_UP: Duration = Duration::from_secs(30);
-/// So many times what the log keeps for everybody may stay for a pool on its way, however small that
-/// is.
+/// A transfer may retain this multiple of the normal log retention, however small the pool.
 const KEEP_TIMES: u64 = 8;
 
-/// The most that the log keeps for one member. A pool costs less than more entries would.
+/// Returns the maximum log retention for one member. Beyond it, a snapshot is cheaper.
 pub fn kept_bytes_max(pool_bytes: u64, keep_bytes: u64) -> u64 {
     pool_bytes.max(keep_bytes.saturating_mul(KEEP_TIMES))
 }
 
-/// What is kept, and for whom.
+/// The current offer and the log retention for snapshot transfers.
 pub struct Offers {
     state: Mutex<State>,
     executor: Weak<Executor>,
@@ -38,9 +35,9 @@ pub struct Offers {
 
 #[derive(Default)]
 struct State {
-    /// The pool that members are sent: the same one for all of them, and for every try.
+    /// The snapshot shared by all members and attempts.
     offer: Option<Arc<Offer>>,
-    /// Places of pools that have arrived a moment ago.
+    /// Retention for recently completed transfers.
     places: Vec<Retained>,
 }
 
@@ -49,16 +46,16 @@ struct Retained {
     until: Instant,
 }
 
-/// The entries behind a pool, as far as they may be kept.
+/// The retained log range after a snapshot.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     behind: LogIndex,
-    /// Bytes of entries applied when it was made, and up to when they are kept.
+    /// The applied-bytes counter when the snapshot was made, and when retention ends.
     from_bytes: u64,
     upto_bytes: u64,
 }
 
-/// A pool as of one commit, for whoever needs it.
+/// A checkpoint of the pool that is available for transfer.
 pub struct Offer {
     export: Export,
     kept: Kept,
@@ -67,31 +64,31 @@ pub struct Offer {
 }
 
 struct Tries {
-    /// Who has begun with it and does not have it yet.
+    /// Members with an unfinished transfer.
     wanting: BTreeSet<NodeId>,
     under_way: usize,
-    /// How far each has ever got with it, and when it got there.
+    /// Each member's furthest progress, and when it was reached.
     furthest: BTreeMap<NodeId, (u64, Instant)>,
-    /// When it was made, or a member last said how far it has got.
+    /// Time of creation or of the last progress report.
     last: Instant,
     has_arrived: bool,
     is_withdrawn: bool,
 }
 
-/// A try to send it, for as long as that lasts.
+/// A guard for one transfer attempt.
 pub struct Try<'a> {
     offer: &'a Offer,
     to: NodeId,
 }
 
 impl Offers {
-    /// Nothing yet; what time it is `executor` knows.
+    /// Creates an empty set that uses `executor`'s clock.
     pub fn new(executor: &Arc<Executor>) -> Offers {
         Offers { state: Mutex::default(), executor: Arc::downgrade(executor) }
     }
 
-    /// The pool that is offered, or the one that `export` makes. `applied_bytes` of entries have been
-    /// applied so far, and the log keeps `keep_bytes` of them for everybody.
+    /// Returns the current offer, or creates one with `export`. `applied_bytes` counts all applied
+    /// entries, and `keep_bytes` is the normal log retention.
     pub fn offer(
         &self,
         applied_bytes: u64,
@@ -125,7 +122,7 @@ impl Offers {
         offer
     }
 
-    /// Behind which entry all are needed, if any are, when so many bytes of them have been applied.
+    /// Returns the index after which entries must be retained, if any.
     pub fn behind(&self, applied_bytes: u64) -> Option<LogIndex> {
         let mut state = self.state.lock();
         state.prune(now(&self.executor), applied_bytes);
@@ -135,7 +132,7 @@ impl Offers {
 }
 
 impl Offers {
-    /// When a member last got further than ever with the pool that is offered now.
+    /// Returns when a member last made new progress with the current offer.
     pub fn got_further(&self, node: NodeId) -> Option<Instant> {
         let state = self.state.lock();
         let tries = state.offer.as_ref()?.tries.lock();
@@ -144,7 +141,7 @@ impl Offers {
 }
 
 impl State {
-    /// Lets go of what nobody needs any more, or what has become too much.
+    /// Drops offers and retention that are unneeded or over their limit.
     fn prune(&mut self, now: Instant, applied_bytes: u64) {
         self.places.retain(|place| now < place.until && applied_bytes < place.kept.upto_bytes);
         let Some(offer) = &self.offer else { return };
@@ -164,7 +161,7 @@ impl State {
         if tries.has_arrived && !is_wanted && !tries.is_withdrawn {
             self.places.push(Retained { kept: offer.kept, until });
         }
-        // openraft asks for a pool at its start, and looks no further at it than what it is called.
+        // openraft requests a snapshot at startup only to read its metadata.
         let is_asked_for = Arc::strong_count(offer) > 1 && !tries.has_arrived;
         if tries.is_withdrawn || !is_wanted && !is_asked_for {
             drop(tries);
@@ -174,7 +171,7 @@ impl State {
 }
 
 impl Offer {
-    /// Which pool it is.
+    /// Returns the pool's header.
     pub fn head(&self) -> &Head {
         self.export.head()
     }
@@ -184,25 +181,25 @@ impl Offer {
         &self.export
     }
 
-    /// Begins to send it to a member, or goes on with that.
+    /// Starts or resumes a transfer to a member.
     pub fn begin(&self, to: NodeId) -> Try<'_> {
         self.tries.lock().under_way += 1;
         Try { offer: self, to }
     }
 
-    /// Whether there is no use in going on with it.
+    /// Whether the offer was withdrawn, so that transfers should stop.
     pub fn is_withdrawn(&self) -> bool {
         self.tries.lock().is_withdrawn
     }
 
-    /// Has it offered no more: it cannot be read.
+    /// Withdraws the offer because it is unreadable.
     pub fn withdraw(&self) {
         self.tries.lock().is_withdrawn = true;
     }
 }
 
 impl Try<'_> {
-    /// The member says how far it has got, in `steps`. One that is not there is waited for no longer.
+    /// Records the member's progress in `steps`, which renews the offer's timeout.
     pub fn goes_on(&self, steps: u64) {
         let now = now(&self.offer.executor);
         let mut tries = self.offer.tries.lock();
@@ -214,7 +211,7 @@ impl Try<'_> {
         }
     }
 
-    /// The member has it.
+    /// Records that the member has installed the snapshot.
     pub fn arrived(&self) {
         let mut tries = self.offer.tries.lock();
         tries.wanting.remove(&self.to);
@@ -241,7 +238,7 @@ mod tests {
 
     use super::*;
 
-    /// A clock, what keeps by it, and a pool.
+    /// A manual clock, the offers under test, and a pool.
     struct Bench {
         clock: Arc<AtomicU64>,
         _executor: Arc<Executor>,
@@ -320,7 +317,7 @@ mod tests {
         let offer = bench.offer(0);
         offer.begin(NodeId(1)).goes_on(0);
         bench.sleep(SHORT);
-        // Tries that reach nobody.
+        // An attempt that gets no reply.
         let sending = offer.begin(NodeId(1));
         bench.sleep(SHORT);
         assert!(!bench.keeps() && offer.is_withdrawn());

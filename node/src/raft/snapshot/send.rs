@@ -1,6 +1,5 @@
-//! The leader sends its pool as a commit left it, chunk by chunk, and goes on meanwhile. If that is
-//! interrupted it offers the same commit again, not its newest ([`super::offer`]), and the member goes
-//! on where it stopped.
+//! Sends a checkpoint of the leader's pool in chunks, while the leader keeps serving. After an
+//! interruption the same checkpoint is offered again ([`super::offer`]), and the member resumes.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -21,19 +20,19 @@ use crate::raft::state_machine::{Applier, stand_by};
 use crate::raft::types::TypeConfig;
 use crate::transport::CallError;
 
-/// How long the answer to one piece may take.
+/// Timeout of one chunk.
 const PIECE: Duration = Duration::from_secs(10);
-/// Between two questions whether a pool that has come is checked and installed.
+/// Poll interval while the member verifies and installs the pool.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// After each piece the sender rests for as long as that took, and no longer than this: the other half
-/// of its time is the clients'. Where a link is what takes time there is little to rest from.
+/// Maximum sleep after a chunk. The sender sleeps as long as the chunk took, leaving half its time
+/// to clients; the cap avoids penalizing a slow link.
 const REST: Duration = Duration::from_millis(8);
 
-/// Sends a pool to `peer`; the vote that it has afterwards.
+/// Sends a pool to `peer` and returns the peer's resulting vote.
 ///
 /// # Errors
-/// The peer cannot be reached or refuses, or this pool cannot be read.
+/// The peer is unreachable or refuses, or the pool cannot be read.
 pub async fn send(
     peer: &Peer,
     offer: &Offer,
@@ -90,13 +89,14 @@ pub async fn send(
                 sending.arrived();
                 return Ok(progress.vote);
             }
-            // It takes as long as it takes.
+            // Installation has no time limit.
             Ok(_) => {
                 steps += 1;
                 sending.goes_on(steps);
                 was_silent = false;
             }
-            // The first answer comes when all is done; whoever asks again is answered at once.
+            // The first request is answered only on completion; repeated ones are answered
+            // immediately.
             Err(CallError::Timeout { .. }) if !was_silent => was_silent = true,
             Err(error) => return Err(error),
         }
@@ -104,7 +104,7 @@ pub async fn send(
     }
 }
 
-/// The same for the same pool at the same commit, and for no other.
+/// Returns an id that is unique to a pool and checkpoint.
 fn id_of(encoded: &[u8], head: &Head) -> SnapshotId {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&head.epoch().0.to_le_bytes());
@@ -129,7 +129,8 @@ fn gather(export: &Export, group: &Weak<dyn Applier>, number: u64) -> Result<Byt
     export.seal(chunk).map(Bytes::from).map_err(|error| unreadable(&*group, &error))
 }
 
-/// What keeps this pool from being read. Damage is there at the next try too.
+/// Describes a read error. Corruption is also reported to the replica, since a retry would fail
+/// too.
 fn unreadable(group: &dyn Applier, error: &TransferError) -> String {
     if let TransferError::Store(damage @ StoreError::Corrupt(_)) = error {
         group.cannot_send(damage);

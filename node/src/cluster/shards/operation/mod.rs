@@ -36,15 +36,15 @@ use super::Keeper;
 use super::plan::empty_shards;
 use crate::raft::runtime::PausePoint;
 
-/// Between two looks for an operation that was interrupted.
+/// Interval between checks for an interrupted operation.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for the operations ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Why an operation has not come to its end here.
+/// Why an operation did not complete on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Another node coordinates by now, and knows the outcome.
+    /// Another node is now the coordinator, and knows the outcome.
     Deposed,
     /// The error for the client, with its code.
     Error(String),
@@ -186,7 +186,8 @@ impl<'k> Coordination<'k> {
         self.complete(action).await
     }
 
-    /// A snapshot would keep keys where they are, and new shards are about to get some.
+    /// A snapshot would pin keys to their shards, which conflicts with a running or imminent
+    /// migration.
     fn check_migration(&self, action: &Action) -> Result<(), Failure> {
         let is_moving = self.map.is_moving() || !empty_shards(&self.map).is_empty();
         match action {
@@ -225,8 +226,9 @@ impl<'k> Coordination<'k> {
         }
     }
 
-    /// Blocks the clients of all shards. Keys only migrate to shards with higher numbers, so those that give keys away
-    /// go first, in order: each waits until its last ones have arrived, which they could not in a blocked shard.
+    /// Blocks the clients of all shards. Keys migrate only to higher shard ids, so migration
+    /// sources go first, in order: each waits for its keys in transit, which a blocked target could
+    /// not accept.
     async fn hold(&self) -> Result<(), Failure> {
         let gives = |shard: &ShardId| {
             self.map.owned().iter().any(|owned| owned.before == *shard && owned.shard != *shard)
@@ -250,7 +252,8 @@ impl<'k> Coordination<'k> {
         };
         let created = created.await;
         let released = join_all(shards.iter().map(|shard| keeper.release(*shard, release))).await;
-        // Without tokens, a successor may have let clients go on before all shards had their parts.
+        // Without tokens, a successor may have unblocked clients before all shards took their
+        // snapshots.
         let is_atomic = self.has_fences || released.iter().all(|was_held| *was_held == Ok(true));
         let failure = match created {
             Ok(()) if is_atomic => return self.record(State::Idle, Some(request)).await,
@@ -270,7 +273,7 @@ impl<'k> Coordination<'k> {
         self.complete(&action).await
     }
 
-    /// Brings the recorded operation to its end.
+    /// Completes or aborts the recorded operation.
     async fn resume(&mut self) -> Result<(), Failure> {
         let Some(Operation { id, action }) = self.map.operation.clone() else { return Ok(()) };
         let action = match action {
@@ -319,7 +322,8 @@ impl<'k> Coordination<'k> {
         }
     }
 
-    /// Clears the record, and then lets clients go on. [`Self::release_held`] sees to the shards that this misses.
+    /// Clears the record, then unblocks clients. [`Self::release_held`] handles any shards that
+    /// this misses.
     async fn end(&mut self) -> Result<(), Failure> {
         self.record(State::Idle, None).await?;
         self.release(self.shards()).await;
@@ -386,7 +390,7 @@ fn check(action: &Action, names: &[Vec<u8>]) -> Result<(), String> {
     checked.map_err(|error| error.text().into_owned())
 }
 
-/// The failure of a committed action. Its code is none that makes a client send the command again.
+/// Builds the error for a committed but incomplete action, with a code that clients do not retry.
 fn pending(action: &Action, failure: Failure) -> Failure {
     let Failure::Error(why) = failure else { return failure };
     let (command, why) = (action.command_name(), without_code(&why));
@@ -399,7 +403,7 @@ fn without_code(error: &str) -> &str {
     error.split_once(' ').map_or(error, |(_, text)| text)
 }
 
-/// Runs all steps at once. Being deposed counts before any other failure.
+/// Runs all steps concurrently. `Deposed` takes precedence over other failures.
 async fn all(
     steps: impl Iterator<Item = impl Future<Output = Result<(), String>>>,
 ) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Brings a client's operation to the coordinator, and to its successor if it fails.
+//! Forwards a client's operation to the coordinator, retrying at its successor.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl OperationRequest {
 }
 
 impl Keeper {
-    /// Has all shards do something atomically, at most once.
+    /// Executes `action` on all shards atomically, at most once.
     ///
     /// # Errors
     /// The error for the client, with its code.
@@ -121,7 +121,8 @@ impl Keeper {
         };
         match answer {
             Ok(answer) => Some(answer?.map(drop).map_err(Failure::Error)),
-            // A coordinator that is deposed halfway refuses, as one does that has not begun.
+            // A coordinator that is deposed midway sends the same refusal as one that never
+            // started.
             Err(CallError::Refused { .. }) if request.can_be_retried() => {
                 Some(Err(Failure::Deposed))
             }

@@ -18,7 +18,7 @@ use crate::shard::batch::{Batch, Submission};
 
 /// How long a step is retried. Blocked clients wait twice as long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two attempts, at first and at most.
+/// Initial and maximum retry delay.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 
 impl Keeper {
@@ -43,7 +43,7 @@ impl Keeper {
         self.change_units(shard, UnitsChange::Hold, fence).await.map(drop)
     }
 
-    /// Lets them go on. Without a token, the result says whether they were blocked.
+    /// Unblocks a shard's clients. Without a token, returns whether they were blocked.
     pub(super) async fn release(
         &self,
         shard: ShardId,
@@ -65,7 +65,7 @@ impl Keeper {
         self.ask_shard(shard, fence, fill).await
     }
 
-    /// Has a shard do its part of an action.
+    /// Executes a shard's part of an action.
     pub(super) async fn execute(
         &self,
         shard: ShardId,
