@@ -112,7 +112,7 @@ pub async fn propose(way: &mut ShardClient<'_>, write: Write<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Has the way's batch executed, whose one operation is staged as a whole.
+/// Stages the batch's single operation as a whole, then executes it.
 ///
 /// # Errors
 /// As [`propose`].
@@ -124,7 +124,7 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
         ));
     }
     let id = way.new_stage_id();
-    // The pieces take the same way, one batch after the other.
+    // The chunks reuse the client's batch, so set the operation aside.
     let mut whole = std::mem::take(&mut *way.batch());
     way.name(&mut whole);
     if let Err(error) = stage(way, id, whole.writes()).await {
@@ -135,7 +135,8 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
     whole.set_staged(id);
     *way.batch() = whole;
     way.run().await;
-    // A refused one left its stage, and a script's operations are others.
+    // The stage is left over if the batch was rejected, or was a script, which logs its effects
+    // instead.
     if !way.is_lost() && (has_scripts || way.batch().is_refused()) {
         let answered = std::mem::take(&mut *way.batch());
         drop_stages(way, &[(0, id)]).await;
@@ -144,9 +145,8 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Stages long arguments of the operations in `body` until what is left is short enough for one
-/// operation: the operations anew, and the stages that they name. None where the arguments are too many for that:
-/// [`run_staged`] then takes all of it.
+/// Stages large arguments in `body` until the rest fits one operation. Returns the re-encoded
+/// operations and their stages, or `None` if there are too many arguments; use [`run_staged`] then.
 ///
 /// # Errors
 /// As [`propose`].
@@ -176,8 +176,8 @@ pub async fn stage_transaction(
     Ok(Some((shorter, all)))
 }
 
-/// Refuses what an empty shard would have no room for, before anything else is evicted for it, and keys
-/// that no operation can name.
+/// Rejects overlong keys, and writes that would not fit an empty shard, before anything is evicted
+/// for them.
 fn check_fits(
     replica: Option<&Arc<Replica>>,
     len_bytes: usize,
@@ -190,7 +190,7 @@ fn check_fits(
             return Err(WireError::Custom(text));
         }
     }
-    // Where this node has no replica whoever leads has to say it.
+    // Without a local replica, the leader checks the size.
     let Some(replica) = replica else { return Ok(()) };
     let engine = replica.read_data();
     let (store, limit_bytes) = (engine.store(), engine.store().limit_bytes());
@@ -198,8 +198,8 @@ fn check_fits(
     if fits { Ok(()) } else { Err(WireError::OutOfMemory) }
 }
 
-/// Which arguments of each command to stage: the longest, as many as are needed. Never keys, which
-/// the engine must have in the operation itself, nor those of reads. None when that is not enough.
+/// Chooses the arguments to stage for each command, largest first. Keys and the arguments of reads
+/// must stay inline. Returns `None` if the rest is still too large.
 fn positions(commands: &[(&'static Spec, Argv<'_>)]) -> Option<Vec<Vec<usize>>> {
     LENGTHS.iter().find_map(|&least| {
         let chosen: Vec<Vec<usize>> =
@@ -237,14 +237,14 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
             push_pieces(&mut way.batch(), piece);
             way.run().await;
             if way.is_lost() {
-                // That is for whoever has the way to say: no further piece would get anywhere.
+                // The caller reports the unknown outcome. Further chunks would be discarded.
                 break;
             }
             way.batch().take_replies(&mut replies);
         }
         first_error(&replies)?;
         if in_place.is_some() {
-            // Nothing has waited, so the thread has not looked at its other sockets.
+            // Nothing above yielded, so let the thread poll its other sockets.
             yield_now().await;
         }
     }
@@ -255,14 +255,14 @@ async fn stage(way: &mut ShardClient<'_>, id: u64, arg: &[u8]) -> Result<(), Wir
 fn push_pieces(batch: &mut Batch, Piece { id, offset, bytes }: Piece<'_>) {
     for (piece, offset) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
         batch.push_encoded(CommandId::InternalStage.spec(), |out| {
-            // Room for all pieces at once: growing would copy those before.
+            // Reserve space for all chunks, to avoid reallocation.
             out.reserve((bytes.len() + PIECES_AT_ONCE * HEAD_BYTES).saturating_sub(out.len()));
             encode_stage(out, id, offset, piece);
         });
     }
 }
 
-/// Drops stages that no operation will name.
+/// Drops stages that no operation will reference.
 pub async fn drop_stages(way: &mut ShardClient<'_>, staged: &[(usize, u64)]) {
     if staged.is_empty() {
         return;
@@ -271,7 +271,7 @@ pub async fn drop_stages(way: &mut ShardClient<'_>, staged: &[(usize, u64)]) {
     let spec = CommandId::InternalDropStages.spec();
     way.batch().push_encoded(spec, |out| encode_drop_stages(out, &ids));
     way.run().await;
-    // Should it have failed, whoever leads drops what is left after a while.
+    // On failure, the leader drops them later.
     way.batch().take_replies(&mut Vec::new());
 }
 

@@ -1,4 +1,4 @@
-//! Where a command is to be executed where the data are spread over several shards.
+//! Determines which shards execute a command when the data is sharded.
 
 use cairn_engine::{is_about_own_scripts, reaches_beyond};
 use cairn_protocol::WireError;
@@ -12,7 +12,7 @@ use cairn_protocol::slot_map::Unit;
 /// Where a command is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// At this node: it is about no key.
+    /// At this node: the command has no keys.
     Node,
     /// By the shard that has this unit.
     Unit(Unit),
@@ -22,14 +22,14 @@ pub enum Target {
     Database(Merge),
     /// By all shards.
     All(Merge),
-    /// By all shards, at one moment.
+    /// By all shards, atomically.
     Together,
 }
 
-/// Where a request is to be executed.
+/// Returns where a request is executed.
 ///
 /// # Errors
-/// What its client is told, if no shard could do it alone and it cannot be divided.
+/// The error reply, if the request spans shards and cannot be split.
 pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireError> {
     let (first, is_one) = match only_key(spec, argv) {
         Some(key) => (Unit::of(db, key), true),
@@ -57,7 +57,7 @@ pub fn of(spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<Target, WireEr
         }
         Shards::Split(_) if is_one => Ok(Target::Unit(first)),
         Shards::Split(merge) => Ok(Target::Keys(merge)),
-        // The server sees to those itself.
+        // The server fans these out itself.
         Shards::All(_) if spec.answered_by == AnsweredBy::Server => Ok(Target::Node),
         Shards::All(merge) if spec.space == Space::All => Ok(Target::All(merge)),
         Shards::All(merge) if spec.id == CommandId::DbList => Ok(Target::Database(merge)),
@@ -75,10 +75,10 @@ fn across(spec: &Spec) -> WireError {
     ))
 }
 
-/// The unit that has all keys of a transaction's operations; None where they name none.
+/// Returns the unit that holds all keys of a transaction, or `None` if it has no keys.
 ///
 /// # Errors
-/// What its client is told, if several have them, or a command in it is for several shards.
+/// The error reply, if its keys span units or it contains a multi-shard command.
 pub fn of_transaction(ops: &[u8]) -> Result<Option<Unit>, WireError> {
     let mut found = None;
     for op in operations(ops).flatten() {
@@ -141,7 +141,7 @@ mod tests {
             (0, "MSETNX a 1 b 2", crosses.clone()),
             (0, "MSETEX 2 a 1 b 2 EX 10", crosses.clone()),
             (0, "MSETEX 2 {a}1 1 {a}2 2 EX 10", unit("a")),
-            // The name is empty where keys stand behind KEYS.
+            // The key argument is empty when KEYS is used.
             (0, "MIGRATE h 7  0 5 KEYS a", unit("a")),
             (0, "MIGRATE h 7  0 5 KEYS a b", crosses.clone()),
             (3, "RENAME a b", whole.clone()),

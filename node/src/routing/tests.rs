@@ -1,5 +1,4 @@
-//! A member of a group whose other members a test plays: what they answer, and when, is said by
-//! hand, and time passes by hand.
+//! Tests of one member against mock peers, on a manual clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -55,22 +54,22 @@ use crate::transport::{
 const SELF: NodeId = NodeId(1);
 const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
-/// The others, as the test has them answer. No answer arrives before the first tick: a quick disk would else have
-/// the member lead before the test has given it another leader.
+/// The mock peers. No reply arrives before the first tick, or a fast disk could let the member win
+/// an election before the test gives it a leader.
 #[derive(Debug, Default)]
 struct Others(Mutex<Manners>, Arc<SetOnce<()>>);
 
 #[derive(Debug, Default)]
 struct Manners {
-    /// They do not answer at all.
+    /// Unreachable peers.
     gone: BTreeSet<NodeId>,
-    /// They have no room for entries, nor for a pool.
+    /// Peers without space for entries or a snapshot.
     full: BTreeSet<NodeId>,
-    /// They have too many requests to take a forwarded one.
+    /// Peers that reject forwarded requests as busy.
     busy: BTreeSet<NodeId>,
-    /// Who was told to lead.
+    /// Targets of leadership transfers.
     told_to_lead: Vec<NodeId>,
-    /// What each of them has said that it knows.
+    /// The feature bits that each peer advertises.
     features: BTreeMap<NodeId, u64>,
 }
 
@@ -161,7 +160,7 @@ impl Transport for Others {
     }
 }
 
-/// The member, and the world around it.
+/// The member under test and its environment.
 struct Scene {
     replica: Arc<Replica>,
     router: Arc<Router>,
@@ -171,7 +170,7 @@ struct Scene {
     _dir: tempfile::TempDir,
 }
 
-/// What a member finds at its start, and how it is to stand.
+/// Returns a member's recovered state and configuration.
 fn recovered(dir: &std::path::Path, others: &Arc<Others>) -> (recovery::Recovery, ReplicaConfig) {
     recovered_of(ShardId::FIRST, dir, others)
 }
@@ -201,12 +200,12 @@ impl Scene {
         Scene::with(|log| log)
     }
 
-    /// With another log than the one that lies beside its pool.
+    /// Creates a scenario with a substituted log.
     fn with(log: impl FnOnce(Arc<Log>) -> Arc<Log>) -> Scene {
         Scene::of(ShardId::FIRST, true, log)
     }
 
-    /// One that knows nothing of its group yet.
+    /// Creates a member that has not joined its group yet.
     fn new_joining() -> Scene {
         Scene::of(ShardId::FIRST, false, |log| log)
     }
@@ -234,18 +233,18 @@ impl Scene {
         self.others.0.lock()
     }
 
-    /// A moment passes.
+    /// Advances the clock by one step.
     fn tick(&self) {
         let _ = self.others.1.set(());
         self.clock.fetch_add(2_000_000, Ordering::Relaxed);
         self.replica.attend();
-        // The log's thread lives by another clock: a disk that is busy must not cost an election. One that
-        // has failed says so by itself.
+        // The log thread runs in real time, and a busy disk must not cause an election. A failed
+        // log reports itself.
         let _ = self.replica.log().flush();
         std::thread::sleep(Duration::from_micros(100));
     }
 
-    /// Whether it comes to that within `longest`.
+    /// Ticks until `is_so` holds, for at most `longest`. Returns whether it does.
     fn comes_to(&self, longest: Duration, is_so: impl Fn() -> bool) -> bool {
         let until = self.replica.executor().now() + longest;
         while !is_so() && self.replica.executor().now() < until {
@@ -258,8 +257,7 @@ impl Scene {
         self.comes_to(duration, || false);
     }
 
-    /// What comes of `future` while the clock all but stands still: openraft rests for a microsecond
-    /// now and then.
+    /// Polls `future` with the clock frozen, except for openraft's occasional microsecond sleeps.
     fn at_once<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         const MOMENT: Duration = Duration::from_micros(1);
         let (mut future, executor) = (pin!(future), self.replica.executor());
@@ -270,7 +268,7 @@ impl Scene {
             match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(done) => Some(done),
                 Poll::Pending => {
-                    // The log's thread lives by another clock.
+                    // The log thread runs in real time.
                     std::thread::sleep(Duration::from_micros(round.min(100)));
                     None
                 }
@@ -278,7 +276,7 @@ impl Scene {
         })
     }
 
-    /// What comes of `future` within `longest`.
+    /// Ticks until `future` completes, for at most `longest`.
     fn wait<T>(&self, longest: Duration, future: impl Future<Output = T>) -> Option<T> {
         let (mut future, mut done) = (pin!(future), None);
         let until = self.replica.executor().now() + longest;
@@ -297,18 +295,18 @@ impl Scene {
         assert!(self.comes_to(SOON, || self.replica.leads()), "nobody else campaigns");
     }
 
-    /// It leads, and has applied all that there was before.
+    /// Whether the member leads and has applied all entries of earlier terms.
     fn is_in_office(&self) -> bool {
         self.replica.leads() && self.replica.term() == self.replica.status().term
     }
 
-    /// What the leader of `term` sends.
+    /// Sends the member an append from the leader of `term`.
     fn follow(&self, term: u64, prev: Option<WireId>, commit: u64, entries: Vec<Entry>) {
         let vote = WireVote { term: Term(term), node: Some(OTHERS[0]), committed: true };
         let commit = Some(id(term, commit)).filter(|id| id.index.0 > 0);
         let append = Request::Append(AppendEntries { vote, prev, commit, entries });
         let mut answer = self.replica.answer(append);
-        // However long the disk takes: were time to pass meanwhile, this member would campaign.
+        // Keep the clock frozen however slow the disk is, or the member would campaign.
         let reply = (0..30).find_map(|_| self.at_once(&mut answer)).expect("answered");
         assert_eq!(reply.expect("taken"), Reply::Append(AppendReply::Success));
     }
@@ -324,7 +322,7 @@ impl Scene {
         self.reply_to(submission)
     }
 
-    /// What a client is answered, which does not lose its connection for it.
+    /// Executes a submission, whose outcome must be known, and returns its reply.
     fn reply_to(&self, mut submission: Arc<Submission>) -> Vec<u8> {
         let run = self.router.run(&mut submission, 0, &self.stats);
         self.wait(LATER, run).expect("it ends").expect("it is not lost");
@@ -345,7 +343,7 @@ fn set(term: u64, index: u64, value: &str) -> Entry {
     set_at(1_700_000_000_000, term, index, value)
 }
 
-/// The same, by a leader whose clock says `now_ms`.
+/// Builds a SET entry with the timestamp `now_ms`.
 fn set_at(now_ms: u64, term: u64, index: u64, value: &str) -> Entry {
     let mut payload = begun_entry(1, now_ms);
     let argv = [&b"SET"[..], b"k", value.as_bytes()];
@@ -357,8 +355,8 @@ fn blank(term: u64, index: u64) -> Entry {
     Entry { id: id(term, index), kind: EntryKind::Blank, payload: Summed::default() }
 }
 
-/// A leader's last write is acknowledged and here, but nobody has said so yet when it dies: who
-/// watched its key and leads next must not write over it.
+/// The old leader acknowledged a write but died before sending the commit index. At its successor,
+/// a transaction that watched the key must abort.
 #[test]
 fn a_transaction_waits_for_what_an_earlier_leader_left() {
     let scene = Scene::new();
@@ -390,7 +388,7 @@ fn a_transaction_waits_for_what_an_earlier_leader_left() {
     assert_eq!(scene.value("k"), b"$12\r\nacknowledged\r\n");
 }
 
-/// A member whose shard's clock is an hour ahead, for its leader's was, and that leads next by a right one.
+/// Creates a new leader with a correct clock, in a shard whose previous leader was an hour ahead.
 fn ahead() -> Scene {
     let (scene, ahead_ms) = (Scene::new(), 1_700_003_600_000);
     scene.follow(5, Some(id(0, 0)), 2, vec![blank(5, 1), set_at(ahead_ms, 5, 2, "old")]);
@@ -421,7 +419,7 @@ fn a_clock_that_was_ahead_is_set_back_with_the_next_write() {
     assert_eq!(scene.value("k"), b"$-1\r\n", "time stands still");
 }
 
-/// A member of an older build would stop at that. Of one that is gone nobody knows.
+/// An older build would halt at that entry, and an unreachable member's build is unknown.
 // Promise: consistency.md#expiry-and-clocks
 #[test]
 #[ignore = "slow"]
@@ -437,7 +435,7 @@ fn a_clock_is_not_set_back_before_every_member_knows_how() {
     assert!(!scene.is_ahead(), "nothing was heard of it for a minute");
 }
 
-/// One of an older build brings the users of the snapshot back. So all do, until it knows better.
+/// An older build restores the snapshot's users, so all members do until it is upgraded.
 #[test]
 fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
     for (known, wanted) in [(ENGINE_2, "old"), (ENGINE_2 | ENGINE_3, "new")] {
@@ -470,8 +468,8 @@ fn a_rollback_leaves_users_as_they_are_once_every_member_knows_how() {
     }
 }
 
-/// One of an older build would go on refusing what the others take: it stops there instead, so it is waited
-/// for, and so is one that nobody has heard of.
+/// An older build would reject writes that the others accept, so it halts at the switch. The leader
+/// therefore waits for it, and for members of unknown build.
 #[test]
 #[ignore = "slow"]
 fn the_limit_is_filled_once_every_member_knows_how() {
@@ -554,8 +552,8 @@ fn a_node_that_joins_never_says_that_it_was_taken_out() {
     assert_eq!(scene.replica.unready(), being_filled);
 }
 
-/// A member that was started anew may have answered newer things than its pool holds before it hears what
-/// is agreed.
+/// Until it learns the commit index, a restarted member's pool may be older than its earlier
+/// replies.
 // Promise: consistency.md#reads
 #[test]
 fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
@@ -563,7 +561,7 @@ fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
     let replica = &scene.replica;
     replica.set_has_voted();
     assert!(!replica.is_filled());
-    // Another leader than before: it does not know yet what all is agreed.
+    // A new leader, which does not know the commit index yet.
     scene.follow(5, Some(id(0, 0)), 0, vec![set(4, 1, "v")]);
     scene.follow(5, Some(id(4, 1)), 0, vec![blank(5, 2)]);
     assert!(!replica.is_filled());
@@ -573,8 +571,8 @@ fn old_reads_wait_until_a_member_that_was_started_anew_has_caught_up() {
     assert!(replica.is_filled());
 }
 
-/// While an entry is applied aside commits queue up behind it, and heartbeats and appends are
-/// answered on, however many there are.
+/// During an offloaded apply, any number of commits can queue up while heartbeats and appends are
+/// still answered.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
@@ -586,15 +584,15 @@ fn a_member_that_applies_for_long_goes_on_answering() {
         let (prev, commit) = (Some(id(5, index - 1)), Some(id(5, index - 1)));
         let entries = vec![set(5, index, "v")];
         let append = Request::Append(AppendEntries { vote, prev, commit, entries });
-        // The clock stands still, so one that is set aside is never over.
+        // The clock is frozen, so an offloaded apply never finishes.
         let reply = scene.at_once(scene.replica.answer(append));
         assert_eq!(reply, Some(Ok(Reply::Append(AppendReply::Success))), "entry {index}");
     }
     assert!(scene.replica.applied() < LogIndex(1400), "none was set aside: this shows nothing");
 }
 
-/// While a slow disk takes what came before, heartbeats are answered: the leader would be taken for
-/// dead.
+/// Heartbeats are answered while a slow disk writes earlier entries; otherwise the leader would be
+/// deposed.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[cairn_needs::needs(disk)]
 #[test]
@@ -616,7 +614,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
     assert!(scene.wait(SOON, appended).expect("the disk takes it").is_ok());
 }
 
-/// What a member that was killed has left: who leads, and two entries.
+/// Returns the disk of a killed member, with a vote and two entries.
 fn left_by_a_kill() -> CrashDisk {
     let disk = CrashDisk::new(None, Unit::Sector);
     let log = by_hand(&disk);
@@ -642,7 +640,8 @@ fn by_hand(disk: &CrashDisk) -> Arc<Log> {
     Arc::new(Log::open_by_hand(disk.medium(options.kind), &options).expect("opens").0)
 }
 
-/// It has the leader's entry, but in the page cache perhaps: the leader must not count on it yet.
+/// The member has the entry, but possibly only in the page cache, so it must not acknowledge it
+/// yet.
 #[test]
 #[ignore = "slow"]
 fn a_member_answers_for_its_log_once_that_is_durable() {
@@ -656,7 +655,7 @@ fn a_member_answers_for_its_log_once_that_is_durable() {
     assert_eq!(scene.at_once(answer), Some(Ok(Reply::Append(AppendReply::Success))));
 }
 
-/// A copy of an older state in the place of its own: the leader knows what this member had.
+/// The member was restored from an old copy, and the leader knows that it had more.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 fn a_member_that_was_put_back_to_an_earlier_state_stops() {
@@ -676,7 +675,7 @@ fn a_member_that_was_put_back_to_an_earlier_state_stops() {
     assert!(stopped.reason.contains("empty --dir"), "{stopped}");
 }
 
-/// The pool of another node, as a leader sends it: what begins it, and its pieces.
+/// Returns the messages of a snapshot transfer: its start and its chunks.
 fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
     let dir = tempfile::tempdir().expect("a directory");
     let options = Options {
@@ -722,8 +721,8 @@ fn pool_of_a_peer() -> (SnapshotBegin, Vec<SnapshotChunk>) {
     (begin, chunks)
 }
 
-/// While a pool was checked another led, so that openraft did not take it: the next leader that sends
-/// it must not be told that it is there.
+/// openraft ignored a snapshot because the leader changed during verification. The next leader must
+/// not be told that it is installed.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 fn a_pool_that_was_not_installed_is_not_said_to_be() {
@@ -753,7 +752,7 @@ fn a_pool_that_was_not_installed_is_not_said_to_be() {
     assert!(engine.store().applied().1 > LogIndex(1), "it is said to be there, and is not");
 }
 
-/// A first member that died before it ever voted has the group's first entry, and goes on.
+/// A founding member that crashed before its first vote has the initial entry, and can restart.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 fn a_member_that_died_while_being_born_starts() {
@@ -778,8 +777,8 @@ fn a_member_that_died_while_being_born_starts() {
     assert_eq!(started.err(), None);
 }
 
-/// Whoever watches more keys has watched others under a leader that knew of them: another one does
-/// not, and must not let the transaction pass for having been told of the last keys.
+/// A new leader does not know the client's earlier watched keys, so it must not accept additional
+/// ones.
 #[test]
 fn another_leader_does_not_watch_the_rest_of_the_keys_alone() {
     let scene = Scene::new();
@@ -800,8 +799,7 @@ fn another_leader_does_not_watch_the_rest_of_the_keys_alone() {
     watch(false).expect("and more");
 }
 
-/// Whoever watches at a node that has not heard of a leader yet would be refused its transaction for
-/// nothing.
+/// Otherwise a WATCH at a node without a known leader would abort its transaction needlessly.
 #[test]
 fn watch_looks_for_a_leader() {
     let scene = Scene::new();
@@ -810,7 +808,7 @@ fn watch_looks_for_a_leader() {
     assert_eq!(scene.wait(SOON, told), Some(true));
 }
 
-/// A leader whose followers are there and take nothing cannot tell what is agreed.
+/// A leader whose followers are alive but accept no entries cannot establish its commit index.
 #[test]
 #[ignore = "slow"]
 fn reads_of_a_leader_that_cannot_agree_end() {
@@ -849,8 +847,8 @@ fn a_node_without_a_replica_tells_a_busy_leader_from_none() {
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
 }
 
-/// What it could not agree on would leave its client in the dark. Who comes when there has been no
-/// leader for long is told at once.
+/// An uncommitted proposal would have an unknown outcome. After a long time without a quorum,
+/// clients fail fast.
 #[test]
 #[ignore = "slow"]
 fn a_leader_that_nobody_answers_begins_nothing() {
@@ -879,7 +877,7 @@ fn a_leader_that_nobody_answers_begins_nothing() {
     assert_eq!(write(), b"+OK\r\n");
 }
 
-/// One that has no room for the pool does not keep others from joining.
+/// A node without space for the snapshot does not block other joins.
 #[test]
 #[ignore = "slow"]
 fn a_newcomer_that_takes_nothing_is_given_up() {
@@ -891,7 +889,7 @@ fn a_newcomer_that_takes_nothing_is_given_up() {
     scene.manners().full.insert(NodeId(4));
     scene.replica.admit(NodeId(4), "peer:4");
     assert!(scene.comes_to(SOON, || scene.replica.members().len() == 4));
-    // Both ask again and again, as whoever wants to be in does.
+    // Both keep asking, as joining nodes do.
     let long = Duration::from_millis(500);
     for _ in 0..100 {
         scene.replica.admit(NodeId(4), "peer:4");
@@ -920,8 +918,8 @@ fn leadership_is_handed_to_one_that_is_there() {
     }
 }
 
-/// One that is being sent a pool would have the others vote anew, and the pool start from the beginning: again
-/// and again, where its node is the one that should lead.
+/// A transfer to a member that is receiving a snapshot would force an election and restart the
+/// snapshot, endlessly if it is the preferred leader.
 #[test]
 #[ignore = "slow"]
 fn leadership_is_handed_to_none_that_lacks_much() {
@@ -941,8 +939,8 @@ fn leadership_is_handed_to_none_that_lacks_much() {
     assert!(scene.manners().told_to_lead.contains(&behind));
 }
 
-/// A lone node serves what it can of a damaged pool; a member has others that can do better, and
-/// would answer what is old.
+/// A standalone node serves what it can of a corrupt pool. A member would serve stale data, and has
+/// healthy peers.
 #[test]
 fn a_member_does_not_serve_what_may_only_be_read() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -957,7 +955,7 @@ fn a_member_does_not_serve_what_may_only_be_read() {
     assert!(refusal.contains("empty --dir"), "{refusal}");
 }
 
-/// A replica whose openraft has ended must end too: else nothing would be agreed on, and nobody would be told.
+/// If openraft stops, the replica must stop too, or it would silently commit nothing.
 #[test]
 fn the_end_of_its_consensus_is_the_end_of_the_replica() {
     let scene = Scene::new();

@@ -1,6 +1,6 @@
-//! Clients of one thread that have commands for the same leader in one turn of its loop share a message,
-//! as their writes share an entry on the node that leads (`shard::turn`): a message costs more than the
-//! commands in it. Only short commands travel so, since all of them are answered together.
+//! Coalesces the batches that a thread's clients forward to one leader in one event loop turn,
+//! because a message costs more than the commands in it. (`shard::turn` does the same for entries.)
+//! Only cheap commands qualify, since all are answered together.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use crate::raft::runtime::Instant;
 use crate::shard::turn::let_others_go_first;
 use crate::transport::{BoxFuture, Call, CallError, Class};
 
-/// Clients whose commands travel together: a message of 16 MiB must hold the first piece of each answer.
+/// Clients per message. The first chunks of all their replies must fit in 16 MiB.
 const CLIENTS_MAX: usize = 14;
-/// For so long a node that does not know such messages is asked for each client by itself.
+/// How long coalescing stays off for a node that does not support it.
 const OLD_FOR: Duration = Duration::from_secs(10);
 
 type Said = Result<Forwarded, CallError>;
 
-/// A way: from this node, to a node, for a shard. (In a simulation a thread has many nodes.)
+/// Source node, target node and shard. (In a simulation, one thread runs many nodes.)
 type Way = (NodeId, NodeId, ShardId);
 
-/// The commands of several clients, then what is said to them.
+/// The commands of several clients and, once sent, their replies.
 #[derive(Default)]
 struct Gathering {
     commands: Vec<Commands>,
@@ -40,7 +40,7 @@ struct Gathering {
 #[derive(Default)]
 struct Thread {
     gathering: Vec<(Way, Arc<Mutex<Gathering>>)>,
-    /// Nodes of an older build, and when that was found.
+    /// Nodes of an older build, with the time of detection.
     old: Vec<(NodeId, Instant)>,
 }
 
@@ -49,7 +49,7 @@ thread_local! {
 }
 
 impl Thread {
-    /// Adds commands to those that wait for the end of the turn; returns where they stand.
+    /// Adds commands to this turn's open request. Returns it and their position in it.
     fn add(&mut self, way: Way, commands: Commands) -> (Arc<Mutex<Gathering>>, usize) {
         let open = self.gathering.iter().position(|(other, _)| *other == way);
         let open = open.unwrap_or_else(|| {
@@ -73,7 +73,7 @@ impl Thread {
 }
 
 impl Line<'_> {
-    /// Has `to` execute short commands, together with those that other clients of this thread have for it.
+    /// Forwards cheap commands to `to`, coalesced with those of this thread's other clients.
     pub async fn send_together(&self, to: NodeId, commands: Commands) -> Said {
         let Some(transport) = self.near.transport() else {
             return Err(CallError::Unreachable { to, why: "a group of one".into() });
@@ -114,7 +114,7 @@ fn forwarded(to: NodeId, reply: Reply) -> Said {
     }
 }
 
-/// Has `to`, which answers `ask`, execute the commands of all; says what came of each.
+/// Sends all commands to `to` through `ask`, and returns each client's result.
 async fn send(
     ask: impl Fn(Ask) -> BoxFuture<Said>,
     to: NodeId,
@@ -128,7 +128,7 @@ async fn send(
                 let outcomes = several::decode_outcomes(&payload).unwrap_or_default();
                 return outcomes.into_iter().map(|outcome| told(to, outcome)).collect();
             }
-            // It has executed none: older builds cannot read the question, or see no command in it.
+            // Nothing was executed: older builds reject the request or see it as empty.
             Ok(Forwarded::Done { .. })
             | Err(CallError::Refused {
                 refused: Refused { code: RefusedCode::Malformed, .. },
@@ -163,8 +163,8 @@ mod tests {
         Forwarded::Done { count: 1, flags: 0, payload: session.to_string().into() }
     }
 
-    /// The answers that three clients get from a node that answers a question for several of them so, and
-    /// how many questions it was asked.
+    /// Sends three clients' commands to a mock node. Returns their results and the number of
+    /// requests.
     fn asked(to: u64, answer: fn(Vec<Commands>) -> Said) -> (Vec<Said>, usize) {
         let questions = Arc::<Mutex<usize>>::default();
         let counted = Arc::clone(&questions);

@@ -1,5 +1,5 @@
-//! The use of a database with a deadline goes into the log before a read is answered. A leader may end at any moment,
-//! and the next one knows only the log.
+//! Logs the access to a database with a TTL before a read is answered. A leader may fail at any
+//! time, and its successor knows only the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use cairn_store::Db;
 use super::router::Router;
 use crate::shard::batch::Submission;
 
-/// A read waits so long for the log at most. Its use is then noted in the background.
+/// How long a read waits for the log. After that its access is logged in the background.
 const LOGGED_WITHIN: Duration = Duration::from_secs(1);
-/// Databases of one proposal: about a millisecond under the lock.
+/// Databases per proposal: about a millisecond under the lock.
 const DATABASES_AT_ONCE: usize = 128;
 
 impl Router {
-    /// Returns once the log has what it must know before these databases are read here. A log that takes nothing
-    /// holds up reads for a moment, and then no more until it goes on.
+    /// Logs the accesses that must precede reads of these databases. A stalled log delays reads
+    /// only once, until it recovers.
     pub async fn log_uses(&self, read: &[Db]) {
         if self.late_uses.lock().as_ref().is_some_and(|late| !late.is_done()) {
             return;

@@ -1,6 +1,7 @@
-//! The voters of a shard, as its leader knows them.
+//! Fetches a shard's voters from its leader.
 //!
-//! A replica that lags knows none yet, or former ones. The map names nodes that are only to get a replica.
+//! A lagging replica has a stale membership or none, and the map includes nodes that have no
+//! replica yet.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const QUESTION: Ask = Ask::InStep { upto: None, is_proven: true };
 
 impl Way {
-    /// The nodes whose votes count now; None if no leader is found in time.
+    /// Returns the current voters, or `None` if no leader is found in time.
     pub async fn voters(&self) -> Option<Vec<NodeId>> {
         let line = match self {
             Way::Here(router) => router.line(),
@@ -52,7 +53,8 @@ async fn ask_from_replica(router: &Router, upto: &mut Option<LogIndex>) -> Optio
     let said = router.ask_leader(leader?, QUESTION).await.ok()?;
     let Forwarded::Done { payload, .. } = said else { return None };
     decode_voters(&payload).or_else(|| {
-        // A released build names only its index. This replica must have the entries up to there.
+        // Released builds return only an index, so use the local membership once the log reaches
+        // it.
         let upto = *upto.get_or_insert(index_of(&payload)?);
         (replica.status().last >= Some(upto)).then(|| replica.newest_voters())
     })

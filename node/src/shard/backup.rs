@@ -1,11 +1,10 @@
-//! A backup of this node's pool, on its way to somebody outside of the cluster: the pool as of one
-//! commit, which is pinned until the last piece was taken.
+//! Streams a backup of this node's pool: one checkpoint, pinned until its last chunk is read.
 //!
-//! What is pinned takes room that writers may need. So a backup is let go of when its taker is silent
-//! for too long, and when the pool has room for writers in no other way: the service comes first, and
-//! a backup can be taken again.
+//! The pin holds space that writers may need. A backup is therefore aborted if its reader is idle
+//! for too long, or if writers cannot get space otherwise: serving has priority, and a backup can
+//! be retried.
 //!
-//! A node that lacks a shard takes its backup here, for a client of its own ([`Replica::lend_backup`]).
+//! A node without a replica of the shard reads the backup remotely ([`Replica::lend_backup`]).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,29 +21,28 @@ use super::replica::Replica;
 use crate::ops::counted::Counted;
 use crate::raft::runtime::Instant;
 
-/// How long its taker may take for one piece.
+/// How long the reader may take for one chunk.
 const SILENT: Duration = Duration::from_secs(60);
-/// How long it may take until this node has committed all that a backup must hold, ...
+/// How long to wait for a checkpoint that covers the backup.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(60);
-/// ... and the snapshot of all shards, which holds room on all of their nodes meanwhile.
+/// The same wait for a cluster-wide snapshot, which holds space on all nodes meanwhile.
 pub const MOMENT_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(2);
-/// The build that a backup says wrote it.
+/// The build name recorded in a backup.
 pub const WRITTEN_BY: &str = concat!("cairn ", env!("CARGO_PKG_VERSION"));
 
 const IS_TAKEN: &str =
     "another backup is being taken from this node: wait for its end, or ask another node";
 
-/// The backup that is being taken of a replica's pool: one at a time, for each costs time and room.
+/// A replica's backup state. Only one backup runs at a time, since each costs time and space.
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     current: Mutex<Weak<Backup>>,
-    /// Those that wait for a commit.
+    /// Number of backups waiting for a checkpoint.
     beginning: AtomicUsize,
     /// See [`Replica::pin_shortages`].
     shortages: AtomicUsize,
-    /// The current one, where another node takes it.
+    /// The current backup and its reader, if that is another node.
     lent: Mutex<Option<(NodeId, Arc<Backup>)>>,
 }
 
@@ -58,7 +56,7 @@ pub enum Holds {
 }
 
 impl Holds {
-    /// Whether a pool that has come to that entry does; `has` finds a snapshot in it.
+    /// Whether a pool at `applied` contains this state. `has` looks up a snapshot by name.
     fn is_in(self, applied: LogIndex, has: impl FnOnce(&[u8]) -> bool) -> bool {
         match self {
             Holds::Upto(upto) => applied >= upto,
@@ -67,7 +65,7 @@ impl Holds {
     }
 }
 
-/// A pool as of one commit, for whoever asked for it. It ends when this is dropped.
+/// A backup of one checkpoint. Dropping it releases the pin.
 pub struct Backup {
     about: BackupAbout,
     state: Mutex<State>,
@@ -75,19 +73,19 @@ pub struct Backup {
 
 enum State {
     Begun(Pieces),
-    /// All of it was taken.
+    /// Fully read.
     Whole,
-    /// Why it was let go of.
+    /// Aborted, for this reason.
     LetGo(String),
 }
 
-/// What is left to be taken.
+/// The read position of a running backup.
 struct Pieces {
     export: Arc<Export>,
-    /// None before the first one.
+    /// `None` before the first chunk.
     writer: Option<BackupWriter>,
     next: u64,
-    /// When the last one was made, and how long that took.
+    /// When the last chunk was produced, and how long that took.
     used: Instant,
     took: Duration,
 }
@@ -103,7 +101,7 @@ impl Backups {
         self.current.lock().upgrade().filter(|backup| backup.is_under_way())
     }
 
-    /// The backup of that id that another node takes.
+    /// Returns the backup `id` that `node` is reading.
     fn lent_to(&self, node: NodeId, id: [u8; 16]) -> Result<Arc<Backup>, String> {
         let lent = self.lent.lock();
         let found = lent.as_ref().filter(|(to, backup)| *to == node && backup.about.id == id);
@@ -117,7 +115,7 @@ impl Backup {
     fn new(export: Export, replica: &Replica, id: [u8; 16]) -> Backup {
         let mut about = BackupAbout::of(&export, id, WRITTEN_BY, replica.wall_ms());
         if let Ok(Some(pin)) = replica.read().store().pin_snapshot(&moment(&id)) {
-            // What has come since is not restored.
+            // Count the snapshot's keys, since later writes are not restored.
             about.keys = pin.view().all_keys();
         }
         let (export, used) = (Arc::new(export), replica.executor().now());
@@ -125,12 +123,12 @@ impl Backup {
         Backup { about, state: Mutex::new(State::Begun(pieces)) }
     }
 
-    /// The backup's description of itself.
+    /// Returns the backup's metadata.
     pub fn about(&self) -> &BackupAbout {
         &self.about
     }
 
-    /// How long making the last piece took.
+    /// Returns how long the last chunk took to produce.
     pub fn took(&self) -> Duration {
         match &*self.state.lock() {
             State::Begun(pieces) => pieces.took,
@@ -138,7 +136,7 @@ impl Backup {
         }
     }
 
-    /// Whether its data are spread over several shards: then this is not all of them.
+    /// Whether the data is sharded, so that this pool is only a part.
     pub fn is_spread(&self) -> bool {
         match &*self.state.lock() {
             State::Begun(pieces) => read_shard_map(&pieces.export.view()).is_some(),
@@ -146,7 +144,7 @@ impl Backup {
         }
     }
 
-    /// Its taker is there, though nothing of it is taken for a while.
+    /// Renews the idle timeout.
     pub fn keep(&self, replica: &Replica) {
         if let State::Begun(pieces) = &mut *self.state.lock() {
             pieces.used = replica.executor().now();
@@ -165,10 +163,10 @@ impl Backup {
         }
     }
 
-    /// The bytes that come next; None once all have been taken. It takes a while: to be called aside.
+    /// Returns the next chunk, or `None` at the end. Slow: call it on a blocking thread.
     ///
     /// # Errors
-    /// Why it cannot go on, and what to do.
+    /// Why the backup cannot continue, with the remedy.
     pub fn next(&self, replica: &Replica) -> Result<Option<Vec<u8>>, String> {
         let start = replica.executor().now();
         let (export, number) = match &*self.state.lock() {
@@ -185,7 +183,7 @@ impl Backup {
         let pieces = match &mut *state {
             State::Begun(pieces) => pieces,
             State::Whole => return Ok(None),
-            // While the chunk was gathered.
+            // Aborted while the chunk was gathered.
             State::LetGo(why) => return Err(why.clone()),
         };
         let mut out = Vec::with_capacity(chunk.as_ref().map_or(0, |chunk| chunk.len() + 4));
@@ -230,19 +228,18 @@ fn failed(error: &TransferError) -> String {
 }
 
 impl Replica {
-    /// Whether a backup can begin: to be asked before anybody is waited for.
+    /// Checks that a backup can start. Call it before any waiting, to fail fast.
     ///
     /// # Errors
-    /// Another one is being taken.
+    /// Another backup is running.
     pub fn check_no_backup(&self) -> Result<(), String> {
         self.backups.current().map_or(Ok(()), |_| Err(IS_TAKEN.to_owned()))
     }
 
-    /// Begins a backup of this node's pool, under that id. A follower serves one as well as the leader does,
-    /// and spares it the work.
+    /// Starts a backup of this node's pool. A follower can serve it too, which offloads the leader.
     ///
     /// # Errors
-    /// Why there can be none now, and what to do.
+    /// Why no backup is possible now, with the remedy.
     pub async fn begin_backup(
         self: &Arc<Self>,
         id: [u8; 16],
@@ -259,7 +256,7 @@ impl Replica {
         Ok(backup)
     }
 
-    /// Pins a commit that holds what a backup must.
+    /// Waits for a checkpoint that contains `holds`, and pins it.
     async fn await_commit(&self, holds: Holds) -> Result<Export, String> {
         let (start, mut is_asked) = (self.executor().now(), false);
         loop {
@@ -297,11 +294,11 @@ impl Replica {
         }
     }
 
-    /// Does a step of the backup that another node takes here, for a client of its own: the bytes that come
-    /// next, none once all have been taken. To begin with it is what the backup says of itself.
+    /// Runs one step of a backup that another node reads. Returns the metadata at the start, then
+    /// each chunk, and `None` at the end.
     ///
     /// # Errors
-    /// Why it cannot go on, and what to do.
+    /// Why the backup cannot continue, with the remedy.
     pub async fn lend_backup(
         self: &Arc<Self>,
         to: NodeId,
@@ -312,9 +309,9 @@ impl Replica {
             if !self.is_filled() {
                 return Err("this node has yet to be filled with the shard".to_owned());
             }
-            // It takes one at a time, so what it had before is over.
+            // A node reads one backup at a time, so its previous one is over.
             self.backups.lent.lock().take_if(|(node, _)| *node == to);
-            // The index stands in the lower half of the id.
+            // The lower half of the id holds the index.
             let upto = Holds::Upto(LogIndex(u128::from_le_bytes(id) as u64));
             let holds = if step == BackupStep::Begin { Holds::Moment(id) } else { upto };
             let backup = self.begin_backup(id, holds).await?;
@@ -341,12 +338,12 @@ impl Replica {
         piece
     }
 
-    /// Whether somebody is taking a backup of this node's pool, or about to.
+    /// Whether a backup is running or starting.
     pub fn is_backed_up(&self) -> bool {
         self.backups.current().is_some() || self.backups.beginning.load(Ordering::Relaxed) > 0
     }
 
-    /// Lets go of a backup whose taker is gone or stuck.
+    /// Aborts a backup whose reader is gone or stuck.
     pub fn forget_silent_backup(&self) {
         let Some(backup) = self.backups.current() else { return };
         let is_silent = match &*backup.state.lock() {
@@ -365,7 +362,7 @@ impl Replica {
         self.backups.shortages.load(Ordering::Relaxed)
     }
 
-    /// Lets go of a backup that keeps the room which writers need; false when there is none.
+    /// Aborts the running backup to free space for writers. Returns false if there is none.
     pub(crate) fn let_go_of_backup(&self) -> bool {
         self.backups.shortages.fetch_add(1, Ordering::Relaxed);
         let Some(backup) = self.backups.current() else { return false };

@@ -1,10 +1,9 @@
-//! What a connection hands to its shard: a batch of steps that are answered in order, at apply.
+//! A batch: the commands that a connection submits to a shard, answered in order when applied.
 //!
-//! A batch holds writes (which go into the log), the reads that follow them on the same connection
-//! (which must see those writes, so they are answered at apply, in place, and are not logged) and
-//! ready replies between them. The connection fills it, submits it, and finds all replies in
-//! [`Batch::take_replies`]. A [`Submission`] is used again and again by its thread: in the steady
-//! state nothing is allocated.
+//! It holds writes, which are logged; reads that follow them on the same connection, which must see
+//! those writes and so run unlogged at apply time; and precomputed replies. The connection fills
+//! it, submits it, and collects the replies with [`Batch::take_replies`]. Each thread reuses its
+//! [`Submission`], so the steady state allocates nothing.
 
 pub mod answer;
 pub mod codec;
@@ -47,7 +46,7 @@ use super::replica::Replica;
 use super::turn::let_others_go_first;
 use super::waiters::hand_over::HandOver;
 
-/// Where the bytes of a step lie.
+/// The buffer that holds a step's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     /// In `writes`: an encoded operation.
@@ -56,7 +55,7 @@ enum Source {
     Read,
     /// In `raw`: a finished reply.
     Raw,
-    /// In `writes`: what a script came to, if anything; its reply is known.
+    /// In `writes`: the effects of a script's dry run, if any. Its reply is already known.
     Rehearsed,
 }
 
@@ -69,8 +68,8 @@ struct Step {
     len: u32,
 }
 
-/// What EXEC is answered where other writes are answered `text`. While a script runs too long Redis drops a
-/// transaction, and says so.
+/// Returns EXEC's version of the error `text`. Like Redis, a BUSY script discards the transaction
+/// with EXECABORT.
 fn refusal_of_exec(text: &str) -> Cow<'_, str> {
     match Cause::of(text) == Some(Cause::Busy) {
         true => format!("EXECABORT Transaction discarded because of: {text}").into(),
@@ -78,12 +77,12 @@ fn refusal_of_exec(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// What must still hold when a transaction is proposed (WATCH).
+/// The precondition for proposing a transaction (WATCH).
 #[derive(Clone, Debug)]
 pub struct Guard {
-    /// Nothing of this may have changed.
+    /// The keys that must be unchanged.
     pub watch: Arc<Watch>,
-    /// The term in which it began: what another leader applied in between nobody here has seen.
+    /// The term in which the watch started. Changes under another leader are not tracked.
     pub term: Term,
 }
 
@@ -93,78 +92,79 @@ pub struct Batch {
     proto: Proto,
     /// Whether its reads count as uses of their keys.
     touch: Touch,
-    /// The session of the client whose commands they are, for those who are told of changes; 0: nobody's.
+    /// The client's session, passed to change listeners; 0 for none.
     origin: u64,
     steps: Vec<Step>,
     writes: Vec<u8>,
     write_count: u32,
     /// Operations inside transactions, beyond the transactions themselves.
     inner_count: u32,
-    /// Some of its operations may take more of the pool than their bytes tell.
+    /// Some operations may need more pool space than their size suggests.
     wide: bool,
     /// Some of its operations are scripts.
     scripts: bool,
-    /// Some of them work on snapshots or branches, which a trial cannot.
+    /// Some operations use snapshots or branches, which cannot be executed speculatively.
     forks: bool,
-    /// The engine with which some of them do more, where every member has it; 0 for none.
+    /// The preferred engine version, used if every member has it; 0 for none.
     better_with: u16,
-    /// The engine that its operations need; 0 for any.
+    /// The required engine version; 0 for any.
     engine_version: u16,
-    /// Where its operations lie staged, if they are too long for one record.
+    /// The stage that holds its operations, if they exceed one log record.
     staged: Option<Staged>,
-    /// This node has named its operations, and may send it again.
+    /// Set if this node assigned dedup ids, so that the batch can be retried.
     sender: Option<once::Sender>,
     /// Some of its operations are reads.
     logs_reads: bool,
-    /// It was answered without an entry: refused, or given up for its guard.
+    /// It was answered without an entry: rejected, or aborted by its guard.
     is_unlogged: bool,
-    /// What they may take, where that was found out ahead.
+    /// The space estimate, if precomputed.
     estimate: Option<Estimate>,
-    /// For how long the keys that it evicts were not used, on average.
+    /// Mean idle time of the keys that it evicts.
     pub(super) victims_idle_ms: u64,
-    /// What its client sent, where scripts have been rehearsed, ...
+    /// The client's original commands, saved when scripts had a dry run.
     sent: Option<Part>,
-    /// ... and what they answered.
+    /// The replies from that dry run.
     told: Told,
-    /// The time of all its trials, also of those that came to nothing.
+    /// Total time of its speculative executions, including discarded ones.
     rehearsal_nanos: u64,
-    /// Whose it is, if it has commands of a tenant.
+    /// The tenant that sent it, if any.
     tenant: Option<OfTenant>,
-    /// What its leader has to find out on trial, and has found out.
+    /// The request for speculative execution, and its result.
     trial: Trial,
-    /// Who wants to know what they read.
+    /// The callback for keys that its scripts read.
     note_read: Option<NoteRead>,
-    /// What decides whether its transaction is proposed at all.
+    /// Its transaction's WATCH precondition.
     guard: Option<Guard>,
-    /// Its transaction's replies are wanted one by one: they end here, after no header.
+    /// Set if the transaction's replies are wanted separately: their end offsets, without an array
+    /// header.
     split: Option<Vec<usize>>,
     reads: Vec<u8>,
     raw: Vec<u8>,
     replies: Vec<u8>,
-    /// Table numbers of the commands, for the statistics of whoever filled it.
+    /// Its commands, for the submitter's statistics.
     commands: Vec<&'static Spec>,
-    /// Those that answered an error, with its code.
+    /// The commands that failed, with their error codes.
     failed: Vec<(&'static Spec, String)>,
-    /// Reads that are still to be answered, each with the length of the replies before it.
+    /// Deferred reads, each with its offset in `replies`.
     deferred: Vec<(usize, PinnedRead)>,
-    /// Where the rest of its replies is to be fetched.
+    /// The ticket for replies still held by another node.
     rest: Option<Ticket>,
     effects: Effects,
-    /// Steps that were not executed, for another shard has their keys.
+    /// Steps that were not executed because another shard owns their keys.
     elsewhere: Elsewhere,
     apply_nanos: u64,
-    /// What is tried for clients that wait, between its steps.
+    /// Delivery attempts for blocked clients, interleaved with its steps.
     hand_overs: Vec<HandOver>,
-    /// Slot and hash of its only step's key, once it has been looked for.
+    /// Cached slot and hash of the key of a single-step batch.
     located: Option<(SlotId, u64)>,
 }
 
 /// Steps of a batch that another shard has to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Elsewhere {
-    /// Those with these numbers, from 0.
+    /// The steps with these zero-based indexes.
     Steps(Vec<u32>),
-    /// Those whose reply says so: a leader of an older build has answered them.
+    /// The steps must be identified by their replies, which came from an older build.
     ByReply,
 }
 
@@ -178,18 +178,18 @@ impl Elsewhere {
     #[cold]
     fn add(&mut self, step: usize) {
         if let Elsewhere::Steps(steps) = self {
-            // A batch is bounded by its bytes, each step having some.
+            // A batch is bounded in bytes, and so in steps.
             steps.push(step as u32);
         }
     }
 }
 
-/// For the rest of replies that another node keeps.
+/// A handle to the rest of a reply that another node holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// Which node.
+    /// The node that holds it.
     pub node: NodeId,
-    /// Its name there.
+    /// Its id on that node.
     pub number: u64,
 }
 
@@ -197,7 +197,7 @@ pub struct Ticket {
 const KEEP_BYTES: usize = 256 << 10;
 
 impl Batch {
-    /// Whether nothing waits in it.
+    /// Whether the batch has no steps.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
@@ -227,7 +227,7 @@ impl Batch {
         self.write_count() + self.inner_count
     }
 
-    /// Whether some of its operations are to be done together or not at all.
+    /// Whether it contains a transaction.
     pub(crate) fn has_transaction(&self) -> bool {
         self.inner_count > 0
     }
@@ -237,12 +237,12 @@ impl Batch {
         self.commands.iter().any(|spec| redefines(spec.id))
     }
 
-    /// Whether some of its operations may take more of the pool than their bytes tell.
+    /// Whether some operations may need more pool space than their size suggests.
     pub(crate) fn is_wide(&self) -> bool {
         self.wide
     }
 
-    /// The version of the engine with which its operations do more, if every member has that.
+    /// Returns the preferred engine version, used if every member has it.
     pub(crate) fn better_with(&self) -> u16 {
         self.better_with
     }
@@ -257,7 +257,7 @@ impl Batch {
         &self.writes
     }
 
-    /// The same with what is tried between them for clients that wait: what an entry holds of it.
+    /// Returns the operations as logged, with delivery attempts interleaved.
     pub(crate) fn logged(&self) -> Cow<'_, [u8]> {
         if self.hand_overs.is_empty() {
             return Cow::Borrowed(&self.writes);
@@ -277,7 +277,7 @@ impl Batch {
         Cow::Owned(all)
     }
 
-    /// Has something tried for clients that wait, each time behind as many steps as it says.
+    /// Attaches delivery attempts, each positioned after a given number of steps.
     pub(crate) fn set_hand_overs(&mut self, hand_overs: Vec<HandOver>) {
         debug_assert!(hand_overs.is_sorted_by_key(|next| next.behind));
         self.wide |= hand_overs.iter().flat_map(HandOver::operations).any(|op| is_wide(&op));
@@ -290,12 +290,12 @@ impl Batch {
         self.hand_overs = hand_overs;
     }
 
-    /// Whether something is tried for clients that wait.
+    /// Whether it has delivery attempts for blocked clients.
     pub(crate) fn has_hand_overs(&self) -> bool {
         !self.hand_overs.is_empty()
     }
 
-    /// Gives up what was to be tried behind its own steps, for the batch is not proposed yet.
+    /// Cancels the delivery attempts attached to its steps, because the batch is not proposed yet.
     pub(crate) fn take_back_hand_overs(&mut self) {
         if !self.steps.is_empty() {
             self.release_hand_overs(Outcome::NotLeader);
@@ -333,12 +333,12 @@ impl Batch {
         self.touch = touch;
     }
 
-    /// Says by its session which client its commands are of.
+    /// Sets the client's session.
     pub fn set_origin(&mut self, origin: u64) {
         self.origin = origin;
     }
 
-    /// Adds a write, all of whose arguments travel with it.
+    /// Adds a write with all arguments inline.
     #[inline]
     pub fn push_write(&mut self, spec: &'static Spec, db: u64, argv: Argv<'_>, silent: bool) {
         self.push_write_staged(spec, db, argv, &[], silent);
@@ -370,7 +370,7 @@ impl Batch {
         self.note_database(db);
     }
 
-    /// Adds a script that `user` sent, who may not do everything.
+    /// Adds a script from the restricted user `user`.
     pub fn push_script_as(
         &mut self,
         spec: &'static Spec,
@@ -418,8 +418,8 @@ impl Batch {
         }
     }
 
-    /// The same, the only one of an empty batch: it is proposed if `guard` allows, its replies come
-    /// one by one ([`Batch::take_parts`]), and the EXEC itself is not counted here.
+    /// Adds a transaction as the only step. It is proposed only if `guard` holds, its replies are
+    /// split ([`Batch::take_parts`]), and EXEC itself is not counted here.
     pub fn push_exec_alone(
         &mut self,
         body: &[u8],
@@ -432,7 +432,7 @@ impl Batch {
         self.push_exec(body, commands, false);
     }
 
-    /// What must hold for this batch to be proposed.
+    /// Returns the precondition for proposing this batch.
     pub(crate) fn guard(&self) -> Option<&Guard> {
         self.guard.as_ref()
     }
@@ -442,27 +442,26 @@ impl Batch {
         operations(&self.writes).flatten().any(|op| watch.may_be_touched_by(&op))
     }
 
-    /// Gives the batch up, unproposed: its guard does not hold.
+    /// Aborts the batch without proposing it, because its guard failed.
     pub(crate) fn abort(&mut self) {
         (self.split, self.is_unlogged) = (None, true);
         self.commands.clear();
     }
 
-    /// Whether it was.
     fn is_aborted(&self) -> bool {
         self.guard.is_some() && self.split.is_none()
     }
 
-    /// Where each reply of the transaction ends that was pushed alone; None if it was not proposed.
+    /// Takes the end offsets of a single transaction's replies; `None` if it was aborted.
     pub fn take_parts(&mut self) -> Option<Vec<usize>> {
         self.split.take()
     }
 
-    /// Adds an operation of the node's own, which `encode` appends to what it is given.
+    /// Adds an internal operation, written by `encode`.
     pub fn push_encoded(&mut self, spec: &'static Spec, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = self.writes.len();
         encode(&mut self.writes);
-        // The node's own are few, and not counted by their bytes.
+        // Internal operations are rare, so they always get a full estimate.
         self.wide = true;
         self.engine_version = self.engine_version.max(spec.engine_version);
         self.write_count += 1;
@@ -479,7 +478,7 @@ impl Batch {
         self.engine_version = self.engine_version.max(FIFTH_ENGINE);
     }
 
-    /// Adds a reply that is known already: `write` appends it to what it is given.
+    /// Adds a precomputed reply, written by `write`.
     pub fn push_reply(&mut self, silent: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.raw.len();
         write(&mut self.raw);
@@ -493,8 +492,8 @@ impl Batch {
         self.steps.push(Step { source, silent, len });
     }
 
-    /// Where the key of its only step lies, so that it can be fetched with those of other batches. One with
-    /// more steps fetches theirs together.
+    /// Hashes the key of a single-step batch, for prefetching across batches. Larger batches
+    /// prefetch their own keys.
     pub(crate) fn locate(&mut self, engine: &Engine) -> Option<(Db, Key<'static>)> {
         let [Step { source: Source::Write, .. }] = self.steps[..] else { return None };
         let op = OpRef::decode(&self.writes).ok()?;
@@ -503,8 +502,7 @@ impl Batch {
         Some((Db(op.db), Key { bytes: &[], slot, hash }))
     }
 
-    /// Answers every command of the batch with the error `text`, in place of what it replied so
-    /// far: nothing of it is known to be durable.
+    /// Replaces all replies with the error `text`, since none of the batch is known to be durable.
     pub(crate) fn fail(&mut self, text: &str) {
         std::mem::take(&mut self.hand_overs).iter().for_each(|tried| tried.fail(text));
         self.is_unlogged = true;
@@ -513,7 +511,7 @@ impl Batch {
         self.deferred.clear();
         self.elsewhere = Elsewhere::default();
         if let Some(ends) = &mut self.split {
-            // The error stands for the whole of it.
+            // One error replaces the whole transaction.
             ends.clear();
         }
         let exec_text = refusal_of_exec(text);
@@ -546,14 +544,15 @@ impl Batch {
         self.apply_nanos = nanos;
     }
 
-    /// Takes note of how long another node took to answer it. A tenant is charged only what that node has said.
+    /// Records the round-trip time of a forwarded batch. A tenant is charged only the time that the
+    /// leader reported.
     pub(crate) fn note_round_trip(&mut self, nanos: u64) {
         if self.tenant.is_none() {
             self.apply_nanos = nanos;
         }
     }
 
-    /// Keys that its operations deleted to make room.
+    /// Returns the number of keys that it evicted.
     pub(crate) fn evicted(&self) -> u32 {
         self.effects.evicted
     }
@@ -563,18 +562,18 @@ impl Batch {
         &self.commands
     }
 
-    /// Those of them that answered an error, with its code.
+    /// Returns the commands that failed, with their error codes.
     pub fn failed(&self) -> &[(&'static Spec, String)] {
         &self.failed
     }
 
-    /// Nanoseconds that its trials and applying it took. For a forwarded batch they are the whole wait, unless it is a
-    /// tenant's.
+    /// Returns the time spent on speculative execution and apply. For a forwarded batch this is the
+    /// round trip, unless it is a tenant's.
     pub fn apply_nanos(&self) -> u64 {
         self.apply_nanos + self.rehearsal_nanos
     }
 
-    /// The reads that are still to be answered, each with the length of the replies before it.
+    /// Takes the deferred reads, each with its offset in the replies.
     pub fn take_deferred(&mut self) -> Vec<(usize, PinnedRead)> {
         std::mem::take(&mut self.deferred)
     }
@@ -584,13 +583,13 @@ impl Batch {
         self.rest = rest;
     }
 
-    /// Where the rest of its replies is to be fetched, behind those that are there.
+    /// Takes the ticket for the replies that follow the local ones.
     pub fn take_rest(&mut self) -> Option<Ticket> {
         self.rest.take()
     }
 
-    /// Moves the replies behind what is in `out` and empties the batch for its next use; returns
-    /// what its operations did, added up.
+    /// Appends the replies to `out` and resets the batch. Returns the summed effects of its
+    /// operations.
     pub fn take_replies(&mut self, out: &mut Vec<u8>) -> Effects {
         if out.is_empty() {
             std::mem::swap(out, &mut self.replies);
@@ -625,7 +624,7 @@ impl Batch {
     }
 }
 
-/// Appends the operation that has a script executed for `user`.
+/// Appends an operation that runs a script as `user`.
 pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u64, argv: Argv<'_>, user: &[u8]) {
     let mut script = Vec::new();
     encode_op(&mut script, spec.id, db, argv);
@@ -636,7 +635,7 @@ pub fn encode_as(out: &mut Vec<u8>, spec: &Spec, db: u64, argv: Argv<'_>, user: 
 
 /// Reads under one hold of the shard's lock: some tens of microseconds.
 pub const HOLD_READS: usize = 64;
-/// Arguments up to which a command that is fast for each of them is fast.
+/// Maximum arguments for a FAST command to count as brief.
 const SHORT_ARGS: usize = 32;
 
 /// Whether others may follow a read under the same hold of the lock.
@@ -649,8 +648,8 @@ pub fn is_long(spec: &Spec) -> bool {
     spec.effort == Effort::Long
 }
 
-/// From what the read with this number in its batch draws: nothing that another of its steps draws
-/// from. It is not logged, so nobody need draw the same again.
+/// Returns a seed for read `number` that differs from those of all other steps. Reads are not
+/// logged, so it need not be reproducible.
 fn seed_of_read(seed: u64, number: usize) -> u64 {
     !seed.wrapping_add(number as u64)
 }
@@ -676,7 +675,7 @@ fn split_off<'a>(bytes: &mut &'a [u8], len: u32) -> &'a [u8] {
     head
 }
 
-/// A batch on its way through its shard.
+/// A batch with its completion state.
 #[derive(Debug, Default)]
 pub struct Submission {
     batch: Mutex<Batch>,
@@ -685,21 +684,21 @@ pub struct Submission {
     waker: Mutex<Option<Waker>>,
 }
 
-/// What became of a submission that is done.
+/// The outcome of a completed submission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Outcome {
     /// Its replies are in the batch.
     #[default]
     Answered,
-    /// Nothing of it was executed, for this node does not lead its shard: it may be submitted again.
+    /// Not executed, because this node does not lead the shard. Safe to retry.
     NotLeader,
-    /// It may have been executed, or may yet be, and nobody here will know.
+    /// It may have been executed, or may be later.
     Unknown,
 }
 
 impl Submission {
-    /// Whether commands must wait for the next batch. All writes beside a script are executed on trial, and the
-    /// script would not see what a trial cannot do.
+    /// Whether `commands` must go in the next batch. All writes batched with a script are executed
+    /// speculatively, so it would not see those that cannot be.
     #[inline(always)]
     pub fn is_closed_to(&self, commands: &[&'static Spec]) -> bool {
         commands.iter().any(|spec| match spec.answered_by {
@@ -708,7 +707,7 @@ impl Submission {
         })
     }
 
-    /// An empty one.
+    /// Creates an empty submission.
     pub fn new() -> Arc<Submission> {
         Arc::default()
     }
@@ -728,7 +727,7 @@ impl Submission {
         self.done.store(false, Ordering::Relaxed);
     }
 
-    /// What became of it, once it is done.
+    /// Returns the outcome. Valid once it is done.
     pub fn outcome(&self) -> Outcome {
         *self.outcome.lock()
     }
@@ -749,7 +748,7 @@ impl Submission {
         self.wake();
     }
 
-    /// Wakes the owner, be it to apply what has become durable; says whether it waits.
+    /// Wakes the owner, possibly only to apply durable entries. Returns whether it was waiting.
     pub(crate) fn wake(&self) -> bool {
         let waker = self.waker.lock().take();
         let waits = waker.is_some();
@@ -767,8 +766,8 @@ impl Submission {
         }
     }
 
-    /// As [`Submission::wait`], without letting others go first. Whoever waits also helps: it drives the
-    /// replica, for all.
+    /// Like [`Submission::wait`], without yielding first. The waiter drives the replica on behalf
+    /// of all submissions.
     pub(super) async fn drive_until_done(&self, replica: &Arc<Replica>) {
         std::future::poll_fn(|cx| {
             if self.is_done() {

@@ -1,5 +1,5 @@
-//! The commits of a replica's pool, step by step: who has a thread takes them one after the other, a
-//! simulation lets other things happen in between.
+//! Checkpointing of a replica's pool, in separate steps that a simulation can interleave with other
+//! work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use super::replica::Replica;
 use crate::ops::clock;
 
-/// What commits have cost, for INFO.
+/// Checkpoint statistics, for INFO.
 #[derive(Debug, Default)]
 pub struct CommitStats {
-    /// Commits since the start.
+    /// Checkpoints since the start.
     pub count: AtomicU64,
     /// Microseconds of the last one.
     pub last_us: AtomicU64,
@@ -26,16 +26,16 @@ pub struct CommitStats {
     pub at_ms: AtomicU64,
     /// The last log entry that is in a durable root.
     pub applied_index: AtomicU64,
-    /// What evacuation has done.
+    /// Compaction counters.
     pub evacuated: Mutex<Evacuated>,
-    /// Whether a pass of evacuation is under way.
+    /// Whether a compaction pass is running.
     pub evacuating: AtomicBool,
 }
 
-/// The same of all pools of a node together.
+/// Checkpoint statistics summed over all pools of a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitTotals {
-    /// Commits since the start.
+    /// Checkpoints since the start.
     pub count: u64,
     /// Microseconds of the last one, in whichever pool.
     pub last_us: u64,
@@ -43,9 +43,9 @@ pub struct CommitTotals {
     pub max_us: u64,
     /// When the last one ended, in Unix milliseconds; 0 before the first.
     pub at_ms: u64,
-    /// What evacuation has done.
+    /// Compaction counters.
     pub evacuated: Evacuated,
-    /// Whether a pass of evacuation is under way.
+    /// Whether a compaction pass is running.
     pub is_evacuating: bool,
 }
 
@@ -67,17 +67,17 @@ impl CommitTotals {
     }
 }
 
-/// The figures of each pool of a node, and the totals of the pools that it had before: counters never fall.
+/// The statistics of each pool, plus the totals of removed pools, so that counters are monotonic.
 #[derive(Debug, Default)]
 pub struct AllCommits(Mutex<(BTreeMap<ShardId, Arc<CommitStats>>, CommitTotals)>);
 
 impl AllCommits {
-    /// Counts a shard's pool too.
+    /// Registers a shard's pool.
     pub fn add(&self, shard: ShardId, stats: Arc<CommitStats>) {
         self.0.lock().0.insert(shard, stats);
     }
 
-    /// Takes note that a shard's pool is gone.
+    /// Unregisters a shard's pool, keeping its totals.
     pub fn remove(&self, shard: ShardId) {
         let (pools, gone) = &mut *self.0.lock();
         if let Some(pool) = pools.remove(&shard) {
@@ -100,7 +100,7 @@ impl AllCommits {
     }
 }
 
-/// Commits the pool of a replica: always the one that it has now.
+/// Checkpoints a replica's current pool, even after that is replaced.
 pub struct Commits {
     replica: Arc<Replica>,
     pub(crate) committer: Committer,
@@ -108,15 +108,15 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Of `replica`, whose pool `committer` commits.
+    /// Pairs a replica with its pool's checkpointer.
     pub fn new(replica: Arc<Replica>, committer: Committer) -> Commits {
         Commits { replica, committer, stats: Arc::default() }
     }
 
-    /// Lets the pool be changed, and entries be applied, if that is yet to be done.
+    /// Makes the pool writable and allows applying entries. Idempotent.
     ///
     /// # Errors
-    /// The medium failed.
+    /// The storage failed.
     pub(crate) fn begin(&mut self) -> Result<(), StoreError> {
         if !self.committer.is_begun() {
             self.committer.begin()?;
@@ -135,26 +135,24 @@ impl Commits {
         self.publish(sealed)
     }
 
-    /// Ends an epoch of the pool that is committed here: of the one that took its place, if one did.
-    /// None when nothing has changed.
+    /// Seals the epoch of the replica's current pool. Returns `None` if nothing has changed.
     pub fn seal(&mut self) -> Option<Sealed> {
         self.follow();
         let sealed = self.replica.seal()?;
         if !self.committer.is_of(&sealed) {
-            // Replaced in between.
+            // The pool was replaced in between.
             self.follow();
         }
         self.committer.is_of(&sealed).then_some(sealed)
     }
 
-    /// Makes an epoch durable, hands the pool what that frees, and has the log purged behind it.
+    /// Makes an epoch durable, frees its dead blocks and purges the log.
     ///
-    /// A member may have applied what its own log is still about to make durable, as long as enough
-    /// others have it. Its pool must not be ahead of its log: a start would take the log for one that
-    /// was cut short.
+    /// A member may apply committed entries before its own log has synced them. The pool must not
+    /// get ahead of the log, or recovery would treat the log as truncated.
     ///
     /// # Errors
-    /// The medium failed.
+    /// The storage failed.
     pub fn publish(&mut self, sealed: Sealed) -> Result<(), StoreError> {
         let start = clock::now();
         let durable = self.replica.log().wait_durable(self.replica.shard(), sealed.applied().1);
@@ -177,12 +175,12 @@ impl Commits {
         Ok(())
     }
 
-    /// Lets writers that had to wait for a commit go on.
+    /// Resumes writers that were waiting for a checkpoint.
     pub fn resume(&self) {
         self.replica.resume();
     }
 
-    /// Commits another pool from here on, if one took the place of this.
+    /// Switches to the replica's new pool, if it was replaced.
     fn follow(&mut self) {
         if let Some(committer) = self.replica.take_committer() {
             self.committer = committer;

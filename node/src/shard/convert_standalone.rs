@@ -1,7 +1,7 @@
-//! A lone node's data, made ready for a cluster that begins with it; and those of a backup, made ready for a node.
+//! Prepares a standalone node's data to seed a cluster, or a restored backup to start a node.
 //!
-//! Who joins must get the pools, not the log from its first entry: the log does not say who was in a group at first,
-//! and a pool's hash key goes with the pool.
+//! Joining nodes must get the pools rather than replay the log from its start: the log lacks the
+//! initial membership, and the hash key is stored in the pool.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::ops::config::{Durability, MEMORY_MIN};
 use crate::ops::metrics::Metrics;
 use crate::raft::runtime::{Alarm, Executor};
 
-/// Has the pools in `dir` hold all that their log does, and the log begin behind that. `restored` names the backup
-/// of several shards that they have just been made of, if they have: then they are brought back to its moment.
-/// Otherwise nothing is lost wherever this ends: the node is a lone one as before.
+/// Checkpoints all log entries into the pools in `dir` and purges the log. If the pools were just
+/// restored from the sharded backup `restored`, rolls them back to its snapshot. Otherwise an
+/// interruption loses nothing, and the node stays standalone.
 ///
 /// # Errors
-/// What keeps a lone node from starting, or from taking writes; nothing is to begin with that.
+/// Any error that would prevent a standalone node from starting or accepting writes.
 pub fn settle(
     dir: &Path,
     durability: Durability,
@@ -40,7 +40,7 @@ pub fn settle(
 ) -> Result<(), String> {
     let (mut all, alarm) = (Vec::new(), Arc::default());
     for recovery in recover_all(dir, durability, capacity_bytes)? {
-        // What each of several may hold is shared out anew once the node runs.
+        // Per-shard limits are recomputed once the node runs.
         let limit_bytes = match recovery.shard {
             ShardId::FIRST => capacity_bytes,
             _ => recovery.engine.store().limit_bytes().max(MEMORY_MIN),
@@ -62,7 +62,7 @@ pub fn settle(
     for (replica, upto) in replicas.iter().zip(settled) {
         let shard = replica.shard();
         log.purge(shard, upto).map_err(|error| error.to_string())?;
-        // All of it is committed.
+        // Everything is checkpointed, so the savepoint is obsolete.
         let _ = std::fs::remove_file(resume_path(&pool_path(dir, shard)));
     }
     log.close().map_err(|error| format!("the log could not be closed: {error}"))
@@ -89,7 +89,7 @@ impl Settling {
         Ok(Settling { replica, commits, limit_bytes })
     }
 
-    /// Commits all there is; up to where the log is not needed any more.
+    /// Checkpoints all entries and returns the purge point.
     fn commit(&mut self) -> Result<LogId, String> {
         let mut commit = || {
             propose_limit(&self.replica, self.limit_bytes)?;
@@ -103,7 +103,7 @@ impl Settling {
         Ok(LogId::new(term, index))
     }
 
-    /// Has the map of the shards say that all of them are on this node.
+    /// Places all shards on this node in the shard map.
     fn place_all_here(&self) -> Result<(), String> {
         let map = read_shard_map(&self.replica.read().store().view());
         let mut map = map.ok_or("the backup's map of the shards is missing: use another backup")?;
@@ -111,14 +111,15 @@ impl Settling {
             *placed = Placed { nodes: vec![LONE_NODE], seed: None };
         }
         map.draining.clear();
-        // It began after the moment of the backup, or it took that moment.
+        // A recorded operation is either the backup's own snapshot or later than it.
         map.operation = None;
         map.revision += 1;
         let spec = CommandId::InternalShardMap.spec();
         self.run(|batch| batch.push_encoded(spec, |out| encode_shard_map(out, &map)))
     }
 
-    /// Brings the shard back to a snapshot, which is then forgotten. Its clients were held when that was taken.
+    /// Rolls the shard back to a snapshot and drops it. Also unblocks the shard, which was blocked
+    /// when the snapshot was taken.
     fn go_back_to(&self, name: &[u8]) -> Result<(), String> {
         let change = |command: CommandId, words: &[&[u8]]| {
             let spec = command.spec();
@@ -138,7 +139,7 @@ impl Settling {
         change(CommandId::SnapshotDrop, &[name])
     }
 
-    /// Has the shard execute one operation.
+    /// Executes one operation on the shard.
     fn run(&self, fill: impl FnOnce(&mut Batch)) -> Result<(), String> {
         let (submission, mut reply) = (Submission::new(), Vec::new());
         fill(&mut submission.batch());

@@ -1,5 +1,5 @@
-//! Makes room under an evicting `maxmemory-policy`: the keys that go are chosen here, by the
-//! leader, and named in the log before the writes that need their room.
+//! Eviction under `maxmemory-policy`. The leader chooses the victims and logs their deletion before
+//! the writes that need the space.
 
 use std::sync::Arc;
 
@@ -12,25 +12,25 @@ use cairn_store::{Demand, Spare, Store};
 use super::batch::{Batch, Submission};
 use crate::shard::room;
 
-/// What is given up ahead of need, so that not every entry evicts, and that writes find which ask for
-/// more than was foreseen. Writers wait for the choice: some hundred keys take a millisecond.
+/// Extra bytes evicted, so that not every entry evicts and underestimated writes still fit. Kept
+/// small because writers wait: choosing a few hundred keys takes a millisecond.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// The content that a new key counts as beside its operation's bytes, by and large.
+/// Approximate overhead of a new key beyond its operation's size.
 const KEY_BYTES: u64 = 64;
-/// So many victims go together whatever their estimate is.
+/// This many victims are evicted together regardless of the estimate.
 const FEW_KEYS: usize = 2;
-/// A part of the pool that is made free at once where it lacks room.
+/// When the pool lacks space, at least its capacity divided by this is freed at once.
 const SPACE_PART: u64 = 128;
-/// What lies in pieces between blocks, where hardly anything fits: so much, and a part of the pool.
+/// Allowance for fragmentation: a fixed size plus a fraction of the pool.
 const TORN_BYTES: u64 = 4 << 20;
 const TORN_PART: u64 = 16;
-/// The part of the pool that a cache has for what is new once its snapshots are dropped.
+/// Divisor for the share of the pool left for new data once a cache's snapshots are dropped.
 const CACHE_PART: u64 = 2;
-/// The part of its limit that a cache may take more while it has snapshots.
+/// Divisor for the share of its limit that a cache may borrow while it has snapshots.
 const BORROWED_PART: u64 = 2;
 
-/// The room that a cache's pool has beyond the usual. A snapshot of a full cache sees all keys, so no eviction gives
-/// room for new ones.
+/// Returns a cache's extra pool capacity. A snapshot of a full cache pins all keys, so eviction
+/// frees no space for new ones.
 pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
     let store = engine.store();
     let has_snapshots = store.newest_snapshot() != Epoch(0) || store.usage().kept_bytes > 0;
@@ -43,7 +43,7 @@ pub(crate) fn borrowed_bytes(engine: &Engine) -> u64 {
     }
 }
 
-/// What an entry that is not applied yet will do to the content.
+/// The projected effect of an entry in flight on memory use.
 #[derive(Debug, Default)]
 pub(crate) struct Foreseen {
     /// Bytes that its writes may add.
@@ -52,31 +52,31 @@ pub(crate) struct Foreseen {
     pub freed: u64,
     /// The keys that they delete.
     pub victims: Going,
-    /// What it may take of the pool.
+    /// The pool space that it may need.
     pub demand: Demand,
 }
 
-/// What snapshots leave of the pool to a cache.
+/// Pool space that a cache keeps free because of snapshots.
 ///
-/// A key that the newest snapshot sees gives no room when it goes. So there must be others, and room for them
-/// when the next snapshot is taken: half of what was free since the last one is kept free. Else a cache
-/// that is full when a snapshot is taken could take no write until one is dropped.
+/// Evicting a key that the newest snapshot pins frees nothing, so the cache needs space for
+/// unpinned keys after the next snapshot. It keeps half of the peak free space since the last one.
+/// Otherwise a cache that is full at a snapshot could take no write until one is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
     newest_snapshot: Epoch,
-    /// The most that was free since that was taken.
+    /// Peak free space since that snapshot.
     free_bytes_max: u64,
-    /// Keys of so many bytes were evicted for it. Their trees count as live until the committer takes them apart.
+    /// Bytes evicted for the reserve whose trees count as live until the checkpointer frees them.
     unfreed_bytes: u64,
 }
 
 impl Reserve {
-    /// Takes note of evictions for it that are proposed.
+    /// Records proposed evictions for the reserve.
     pub(crate) fn note_evicted(&mut self, bytes: u64) {
         self.unfreed_bytes += bytes;
     }
 
-    /// What is missing of it behind entries that add `coming` bytes and free `going`.
+    /// Returns the reserve's shortfall after entries that add `coming` bytes and free `going`.
     fn short_bytes(&mut self, store: &Store, coming: u64, going: u64) -> u64 {
         let newest = store.newest_snapshot();
         let torn = TORN_BYTES + store.usage().capacity_bytes / TORN_PART;
@@ -96,20 +96,20 @@ impl Reserve {
     }
 }
 
-/// Keys that have to go before the next entry's writes find room.
+/// The evictions required before the next entry's writes.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     /// Bytes that its writes may add.
     pub need: u64,
     /// Bytes that must be free first.
     pub short: u64,
-    /// Keys that hold those and some more, as far as there are such.
+    /// Victims that cover the shortfall plus a margin, as far as available.
     pub victims: Victims,
-    /// The bytes of those that go for the [`Reserve`].
+    /// Bytes of the victims evicted for the [`Reserve`].
     pub for_reserve_bytes: u64,
 }
 
-/// What must go for the operations in `writes`, ahead of which are the entries `in_flight`.
+/// Chooses the evictions for `writes`, allowing for the entries `in_flight`.
 pub(crate) fn choose<'a>(
     engine: &Engine,
     rules: Eviction,
@@ -137,21 +137,21 @@ pub(crate) fn choose<'a>(
     }
     let mut but: Going = in_flight.flat_map(|entry| entry.victims.iter().copied()).collect();
     let mut bytes = if wanted.short > 0 { wanted.short + AHEAD_BYTES } else { 0 };
-    // Damage is told by whatever next meets it while applying.
+    // Corruption is reported by the next apply that hits it.
     if space_bytes > 0 {
         let victims = engine.choose_for_space(rules, space_bytes, (now_ms, seed), &but);
         wanted.victims = victims.unwrap_or_default();
         wanted.for_reserve_bytes = wanted.victims.bytes();
         if wanted.victims.is_empty() {
-            // All that could go is seen by the snapshot: what was to be left is for writes now.
+            // The snapshot pins all candidates, so release the reserve to writers.
             reserve.free_bytes_max = 0;
         }
         bytes = bytes.saturating_sub(wanted.victims.bytes());
         let capacity_bytes = store.usage().capacity_bytes;
         let stays_bytes = store.content_bytes().saturating_sub(going);
         if capacity_bytes.saturating_sub(stays_bytes) < capacity_bytes / CACHE_PART {
-            // What the snapshot sees goes too, as the policy says: it gives room once that is dropped. Else
-            // what nobody uses any more would stay, and a cache be left with little that is new.
+            // Also evict pinned keys by policy, which frees space once the snapshot is dropped.
+            // Otherwise cold keys would stay and crowd out new ones.
             bytes = bytes.max(wanted.victims.bytes());
         }
         but.extend(wanted.victims.hashes());
@@ -163,9 +163,8 @@ pub(crate) fn choose<'a>(
     wanted
 }
 
-/// Keys that hold `short_bytes` that the pool itself lacks, whatever its limit admits, and some more:
-/// it takes two commits until their places are free. None of those that would help nobody: what a
-/// snapshot sees stays where it is, and so does what a reader sees, or a member that is sent the pool.
+/// Chooses victims to free `short_bytes` of physical pool space, plus a margin because freeing
+/// takes two checkpoints. Skips keys pinned by a snapshot, a reader or a snapshot transfer.
 pub(crate) fn choose_for_space(
     engine: &Engine,
     rules: Eviction,
@@ -180,13 +179,13 @@ pub(crate) fn choose_for_space(
     engine.choose_for_space(rules, bytes, draw, &Going::default()).unwrap_or_default()
 }
 
-/// The batch that evicts `victims`, or as many of them as the pool has room to delete behind what is
-/// promised `before`, `spare` being left: deleting copies the way to a key, and an entry that ran out
-/// of room in its middle would stop its replica.
+/// Builds a batch that evicts as many `victims` as the pool has space to delete, after the demand
+/// `before` and leaving `spare`. Deletion copies the path to a key, and running out of space
+/// mid-entry would stop the replica.
 ///
 /// # Errors
-/// There is no room to delete any, or so few that it is better to make some first if more than what
-/// frees has to be left; what would be wanted for the first few.
+/// There is no space to delete any, or so few that freeing space first is better. Returns the
+/// demand of the last attempt.
 pub(crate) fn evict(
     engine: &Engine,
     mut victims: Victims,
@@ -194,13 +193,13 @@ pub(crate) fn evict(
     spare: Spare,
 ) -> Result<(Arc<Submission>, Foreseen), Demand> {
     let with_snapshots = before.and(engine.store().demand_of_snapshots());
-    // To choose thousands for each few dozen that go takes seconds.
+    // Choosing thousands of victims to evict only a few dozen at a time takes seconds.
     let least = if spare > Spare::Snapshots { victims.len() / 8 } else { 0 };
     loop {
         let submission = Submission::new();
         push_evictions(&mut submission.batch(), &victims);
         let (store, estimate) = (engine.store(), room::estimate(engine, &submission.batch()));
-        // The estimate for indexes may be far too high, and must not keep the last few from going.
+        // The estimate for indexes may be far too high, and must not block the last few evictions.
         let is_few = victims.len() <= FEW_KEYS;
         let demand = if is_few { room::required(&estimate, store) } else { estimate.demand(store) };
         let sum = with_snapshots.and(demand);
@@ -216,10 +215,10 @@ pub(crate) fn evict(
     }
 }
 
-/// The room that a batch may need, with what it tries for clients that wait.
+/// Returns the memory that a batch may need, including its delivery attempts.
 pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
     if evicts_behind {
-        // Keys go afterwards for whatever it adds beyond its own length.
+        // Anything beyond its own size is covered by evicting afterwards.
         let adds = |op: OpRef<'_>| {
             let spec = op.command.spec();
             spec.answered_by == AnsweredBy::Script || spare_behind(spec.id) == Spare::Deletes
@@ -228,13 +227,13 @@ pub(crate) fn need(engine: &Engine, batch: &Batch, evicts_behind: bool) -> u64 {
         let bytes = batch.write_bytes() as u64 + u64::from(batch.work()) * KEY_BYTES;
         return if is_new { bytes } else { 0 };
     }
-    // Before the fourth engine a write is refused unless its room was made first.
+    // Before engine version 4, a write is rejected unless space was freed first.
     let (estimate, limit_bytes) = (room::estimate(engine, batch), engine.store().limit_bytes());
     let bytes = estimate.added_bytes().min(estimate.asked_bytes.saturating_mul(2));
     if estimate.asked_bytes > limit_bytes { 0 } else { bytes }
 }
 
-/// Has a batch evict `victims`.
+/// Adds the eviction of `victims` to a batch.
 pub(crate) fn push_evictions(batch: &mut Batch, victims: &Victims) {
     let spec = CommandId::InternalEvict.spec();
     batch.victims_idle_ms = victims.idle_ms();

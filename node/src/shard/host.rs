@@ -1,6 +1,5 @@
-//! All replicas of this node, on one log and three threads: one commits their pools, one drives them when
-//! nobody else does, one looks for damage. Those of other shards than the first are begun and ended while the
-//! node runs.
+//! Hosts all replicas of this node on one log and three threads: checkpointer, background driver
+//! and scrubber. Replicas of all shards but the first are started and removed at runtime.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,25 +24,25 @@ use crate::ops::metrics::Shard as Stats;
 use crate::raft::runtime::{Alarm, Executor};
 use crate::raft::state_machine::GroupError;
 
-/// What all replicas of a node have in common.
+/// Configuration shared by all replicas of a node.
 pub struct Shared {
     /// The node's directory.
     pub dir: PathBuf,
     /// When a write is durable on files.
     pub durability: Durability,
-    /// What all pools together may take.
+    /// Total capacity of all pools.
     pub capacity_bytes: u64,
-    /// When pools are committed.
+    /// The checkpoint schedule.
     pub pace: Pace,
-    /// At which rate they are scrubbed, in bytes a second.
+    /// Scrub rate, in bytes per second.
     pub scrub_rate: u64,
-    /// What the log lies on.
+    /// The log's storage type.
     pub log_medium: Medium,
-    /// Has the thread that drives them look at once.
+    /// Wakes the driver thread.
     pub alarm: Arc<Alarm>,
     /// Makes counters for a thread.
     pub new_stats: Box<dyn Fn() -> Arc<Stats> + Send + Sync>,
-    /// Told when one has failed.
+    /// Called when a replica fails.
     pub on_stop: Arc<dyn Fn(&GroupError) + Send + Sync>,
 }
 
@@ -58,21 +57,21 @@ struct Threads {
 pub struct Host {
     shared: Shared,
     log: Arc<Log>,
-    /// What commits of the pools have cost.
+    /// Checkpoint statistics.
     pub commits: Arc<AllCommits>,
     /// Log entries that were replayed for other shards than the first.
     pub replayed_entries: AtomicU64,
-    /// How far scrubbing has come.
+    /// Scrub progress.
     pub scrubbing: Arc<ScrubStats>,
     /// None once they were stopped.
     threads: Mutex<Option<Threads>>,
 }
 
 impl Host {
-    /// Begins with the first replica, which runs already.
+    /// Starts the threads for the first replica, which is already running.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// A thread cannot be spawned.
     pub fn start(
         shared: Shared,
         first: &Arc<Replica>,
@@ -92,16 +91,16 @@ impl Host {
         Ok(Host { shared, log, commits, replayed_entries: AtomicU64::new(0), scrubbing, threads })
     }
 
-    /// Whether the pool of a shard lies here.
+    /// Whether a shard's pool file exists.
     pub fn has_pool(&self, shard: ShardId) -> bool {
         pool_path(&self.shared.dir, shard).exists()
     }
 
-    /// Begins a replica of another shard, with what lies here of it. `member` is who this node is to its
-    /// group; None for a lone node.
+    /// Starts a replica of a further shard, recovering any local data. `member` is `None` on a
+    /// standalone node.
     ///
     /// # Errors
-    /// A text that says what is wrong and what to do.
+    /// A message with the problem and its remedy.
     pub fn begin(
         &self,
         shard: ShardId,
@@ -117,7 +116,7 @@ impl Host {
         let options = Options { dir, shard, durability, capacity_bytes, member };
         let recovery = recover_beside(options, &self.log, self.shared.log_medium)?;
         recovery.found.notes.iter().for_each(|note| tracing::warn!("shard {shard}: {note}"));
-        // How much it may hold is shared out anew all the time.
+        // Per-shard limits are recomputed continuously.
         let limit_bytes = recovery.engine.store().limit_bytes().max(MEMORY_MIN);
         let stats = [(self.shared.new_stats)(), (self.shared.new_stats)()];
         let told = Arc::clone(&self.shared.on_stop);
@@ -140,8 +139,7 @@ impl Host {
         Ok(replica)
     }
 
-    /// Ends a replica for good, and removes what lies here of its shard: it is no member of its group any
-    /// more.
+    /// Stops a replica that has left its group, and deletes its data.
     pub async fn end(&self, replica: Arc<Replica>) {
         let shard = replica.shard();
         replica.end().await;
@@ -156,7 +154,7 @@ impl Host {
         self.remove_pool(shard);
     }
 
-    /// Removes the pools that lie here of shards which are over. No replica of these may run.
+    /// Deletes the pools of the shards that `is_over` selects. Their replicas must not be running.
     pub fn remove_pools(&self, is_over: impl Fn(ShardId) -> bool) {
         let shards = other_pools(&self.shared.dir).into_iter().map(|(shard, _)| shard);
         shards.filter(|shard| is_over(*shard)).for_each(|shard| self.remove_pool(shard));
@@ -170,8 +168,8 @@ impl Host {
         }
     }
 
-    /// Removes what lies here of a shard that was left: first from the log, whose entries would else be without
-    /// their pool.
+    /// Deletes a removed replica's data. The log entries go first, so that they are never left
+    /// without a pool.
     fn finish_end(&self, shard: ShardId) -> Result<(), String> {
         let pool = PoolFile::new(pool_path(&self.shared.dir, shard));
         if pool.is_left() {
@@ -182,7 +180,7 @@ impl Host {
         Ok(())
     }
 
-    /// The same of all shards that were left when the last process died.
+    /// Completes the removals that a crash interrupted.
     pub fn finish_ends(&self) {
         for shard in left_pools(&self.shared.dir) {
             if let Err(error) = self.finish_end(shard) {
@@ -191,15 +189,16 @@ impl Host {
         }
     }
 
-    /// Commits all pools a last time and ends the threads. Nothing may be submitted any more.
+    /// Writes a final checkpoint of all pools and stops the threads. Nothing may be submitted
+    /// afterwards.
     ///
     /// # Errors
-    /// A last commit failed.
+    /// A final checkpoint failed.
     pub fn stop(&self) -> Result<(), StoreError> {
         let Some(threads) = self.threads.lock().take() else { return Ok(()) };
         threads.scrubber.stop();
         let committed = threads.committer.stop();
-        // It has the log purged behind the last commit.
+        // Stopped last, because it purges the log after the final checkpoint.
         threads.driver.stop();
         committed
     }

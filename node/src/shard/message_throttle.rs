@@ -1,4 +1,4 @@
-//! What is told in the log though it happens again and again.
+//! Rate limiting of repeated log messages.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use parking_lot::Mutex;
 
 use crate::raft::runtime::Instant;
 
-/// The same is told so seldom.
+/// Minimum interval between identical messages.
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 
-/// What was told last, and when.
+/// The last logged message and its time.
 #[derive(Debug, Default)]
 pub struct MessageThrottle(Mutex<Option<(Instant, String)>>);
 
 impl MessageThrottle {
-    /// Whether `text` is worth telling: it is new, or was told long ago.
+    /// Whether to log `text`: it differs from the last message, or the interval has passed.
     pub fn is_news(&self, now: Instant, text: &str) -> bool {
         let mut said = self.0.lock();
         let is_news =

@@ -1,12 +1,12 @@
 //! One replica of one shard: its engine, pool and log.
 //!
-//! [`batch`] holds what a connection hands in, and `turn` has those of a thread go together; [`replica`]
-//! makes entries of them, applies what is agreed, and answers. [`recovery`] opens what lies in `--dir`,
-//! [`start`] makes a running replica of it. [`room`] and [`eviction`] see to it that no entry runs out of
-//! room, [`shares`] how much there is of that. [`host`] has all replicas of a node, whose [`threads`] commit the
-//! pools, look for damage and drive what nobody waits for. [`pinned_read`]
-//! answers long reads from a pinned root. [`waiters`] has clients wait for keys. [`paging`] fetches pages of
-//! pools that are larger than memory.
+//! A [`batch`] holds a connection's commands, and `turn` groups the batches of one thread.
+//! [`replica`] turns them into entries, applies committed ones and replies. [`recovery`] opens the
+//! files in `--dir`, and [`start`] builds a running replica from them. [`room`] and [`eviction`]
+//! ensure that no entry runs out of space, and [`shares`] divides the device's capacity. [`host`]
+//! owns all replicas of a node; its [`threads`] checkpoint and scrub the pools and drive background
+//! work. [`pinned_read`] serves slow reads from a pinned root, [`waiters`] handles blocked clients,
+//! and [`paging`] prefetches pages of pools larger than memory.
 
 pub(crate) mod backup;
 pub mod batch;

@@ -1,8 +1,9 @@
-//! Pools that are larger than memory: the pages that commands need are fetched before the commands run.
+//! Page prefetching for pools that are larger than memory.
 //!
-//! A page fault reads one page, and its thread holds the engine's lock meanwhile. So the lookups of a batch first go as
-//! far as memory takes them. Another thread then reads all pages that they lack at once, and holds no lock. A few such
-//! rounds reach the values. The commands themselves run as ever, and fault in whatever was not foreseen.
+//! A page fault reads one page while its thread holds the engine lock. So a batch's lookups first
+//! descend as far as resident pages allow. Another thread then reads all missing pages together,
+//! without a lock. A few such rounds reach the values. The commands then run normally, and fault in
+//! anything that was missed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,11 +17,12 @@ use tokio::task::{spawn_blocking, yield_now};
 
 use super::replica::Replica;
 
-/// Keys and members that are looked for under one hold of the engine's lock.
+/// Keys and members probed per acquisition of the engine lock.
 const NAMES_A_HOLD: usize = 128;
-/// A batch may fetch one name for so many bytes of memory. More would push its own first pages out.
+/// A batch may prefetch one key or member per this much memory. More would evict its own first
+/// pages.
 const MEMORY_A_NAME_BYTES: u64 = 64 << 10;
-/// Rounds for a batch: enough for the ways through two tries, a key's and a member's, of which nothing is in memory.
+/// Maximum rounds per batch: enough to descend a key's and a member's trie with nothing resident.
 const ROUNDS_MAX: usize = 16;
 
 /// Whether a node's pools fit in its memory, as a replica knows it.
@@ -73,18 +75,18 @@ pub struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// None yet.
+    /// Creates an empty set of lookups.
     pub fn of(replica: &Arc<Replica>) -> Wanted<'a> {
         let names_left = replica.paging.names_max.load(Ordering::Relaxed);
         Wanted { replica: Arc::clone(replica), lookups: Vec::new(), names_left }
     }
 
-    /// Whether these are the lookups in that replica.
+    /// Whether these lookups are for `replica`.
     pub fn is_of(&self, replica: &Arc<Replica>) -> bool {
         Arc::ptr_eq(&self.replica, replica)
     }
 
-    /// Adds those of a command, whose arity has been checked.
+    /// Adds the lookups of a command whose arity has been checked.
     pub fn add(&mut self, spec: &'static Spec, db: Db, argv: Argv<'a>) {
         if !matches!(spec.answered_by, AnsweredBy::Read | AnsweredBy::Write) {
             return;

@@ -1,4 +1,4 @@
-//! Reads that take long: answered from a root of their own while nobody waits for the lock.
+//! Slow reads, served from a pinned root without holding the engine lock.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,24 +19,24 @@ use super::batch::tenant::STEPS;
 use super::tenant_turns::Turn;
 use crate::ops::clock;
 
-/// A tenant's long read holds up nobody else, so it has this many times the tenant's time limit.
+/// Multiplier of a tenant's time limit for a pinned read, which delays no other client.
 const READ_TIMES: u64 = 10;
 
-/// How long a reply holds a root for whoever is slow to take it.
+/// How long a reply may pin a root for a slow client.
 pub const HOLD: Duration = Duration::from_secs(1);
 
-/// A root that no write changes while this is held.
+/// An immutable point-in-time view of a shard.
 pub struct PinnedRoot {
-    /// Holds it.
+    /// Keeps the root's blocks from being reused.
     pin: Pin,
-    /// When its keys were used.
+    /// The keys' access metadata.
     recency: Arc<Recency>,
-    /// Which keys the shard had.
+    /// The units that the shard owned.
     units: Arc<Units>,
     has_fourth_engine: bool,
     /// The shard's time when it was taken: reads must not see an earlier one.
     clock_ms: u64,
-    /// Whether what is read counts as used.
+    /// Whether reads update the access metadata.
     touch: Touch,
     time_limits: Arc<TimeLimits>,
     /// The limits of the tenant that reads, and its deadline. The reads of a transaction share them.
@@ -44,7 +44,7 @@ pub struct PinnedRoot {
 }
 
 impl PinnedRoot {
-    /// What the engine holds now. Takes no time, whatever that is.
+    /// Pins the engine's current state, in constant time.
     pub(crate) fn of(engine: &mut Engine) -> PinnedRoot {
         let (recency, units) = (Arc::clone(engine.recency()), Arc::clone(engine.units()));
         let (time_limits, allowance) = (Arc::clone(engine.time_limits()), OnceLock::new());
@@ -62,22 +62,22 @@ impl PinnedRoot {
         }
     }
 
-    /// The same for a reader whose reads count as uses or do not.
+    /// Sets whether reads update the access metadata.
     pub fn touching(self, touch: Touch) -> PinnedRoot {
         PinnedRoot { touch, ..self }
     }
 
-    /// The time that a read sees which was asked for at `at`.
+    /// Returns the effective time of a read requested at `at`.
     pub fn now_ms(&self, at: &At) -> u64 {
         at.now_ms.max(self.clock_ms)
     }
 
-    /// What there was.
+    /// Returns the pinned data.
     pub fn view(&self) -> View<'_> {
         self.pin.view()
     }
 
-    /// Whether the shard had the keys that belong with `key`.
+    /// Whether the shard owned `key`.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.units.has(db, key)
     }
@@ -87,10 +87,10 @@ impl PinnedRoot {
         self.units.lacks(spec, db, argv, self.has_fourth_engine)
     }
 
-    /// One number for all that it holds, the same on all replicas.
+    /// Returns a hash of all data, which is equal on all replicas.
     ///
     /// # Errors
-    /// The pool is damaged.
+    /// The pool is corrupt.
     pub fn digest(&self) -> Result<u64, StoreError> {
         state_hash(self.pin.view())
     }
@@ -108,7 +108,7 @@ impl PinnedRoot {
         })
     }
 
-    /// The same, but for the bytes of a long string: they are lent.
+    /// Like [`Self::read`], but returns a large string by reference (zero-copy).
     fn read_lent(&self, op: &OpRef<'_>, at: &At, w: &mut Writer<'_>) -> (Effects, Option<Lent>) {
         let read = |w: &mut Writer<'_>| {
             self.answer(op, at, w, |view, command, at, w| {
@@ -155,7 +155,7 @@ impl PinnedRoot {
         w: &mut Writer<'_>,
         read: impl FnOnce(View<'_>, (&Spec, Db, Argv<'_>), &At, &mut Writer<'_>) -> Result<T, Fatal>,
     ) -> T {
-        // The data may have been spread since the read was routed.
+        // The data may have been sharded since the read was routed.
         if !self.units.has_all()
             && let Some(refusal) = reaches_beyond(op.command.spec(), op.db, op.argv())
         {
@@ -173,10 +173,10 @@ impl PinnedRoot {
     }
 }
 
-/// The reply to a read, or its first line; what reading did; and the bytes lent, if any.
+/// A read's reply or its first line, its effects, and its zero-copy bytes, if any.
 pub type PinnedReply = (Vec<u8>, Effects, Option<Lent>);
 
-/// A read with all it needs, to be run where it holds nobody up.
+/// A self-contained read that can run on any thread.
 pub struct PinnedRead {
     pinned: PinnedRoot,
     op: Vec<u8>,
@@ -187,7 +187,7 @@ pub struct PinnedRead {
 }
 
 impl PinnedRead {
-    /// Of a command as it came.
+    /// Creates a read from a parsed command.
     pub fn new(
         pinned: PinnedRoot,
         (spec, db, argv): (&'static Spec, u64, Argv<'_>),
@@ -200,7 +200,7 @@ impl PinnedRead {
         PinnedRead { pinned, op, at, proto, silent }
     }
 
-    /// Of an encoded operation.
+    /// Creates a read from an encoded operation.
     pub(crate) fn of(
         pinned: PinnedRoot,
         op: Vec<u8>,
@@ -230,7 +230,7 @@ impl PinnedRead {
         self.pinned.lacks(self.spec(), Db(self.operation().db), self.argv())
     }
 
-    /// Whether it costs no more than a look-up, since what may be much of it is lent.
+    /// Whether it costs only a lookup, because its result is zero-copy.
     pub fn is_brief(&self) -> bool {
         self.spec().effort == Effort::Lent
     }
@@ -240,8 +240,7 @@ impl PinnedRead {
         Turn::to_read(database::tenant(self.operation().db).filter(|_| !self.is_brief())).await
     }
 
-    /// Reads: the reply, and what reading did. When bytes are lent they come behind the reply, and
-    /// the end of the line behind them.
+    /// Runs the read. Any zero-copy bytes must be sent after the reply, followed by CRLF.
     pub fn run(&self) -> PinnedReply {
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out, self.proto);
@@ -249,7 +248,7 @@ impl PinnedRead {
         (out, effects, lent)
     }
 
-    /// Reads and copies what was lent: the whole reply.
+    /// Runs the read and returns the complete reply, copied.
     pub fn run_whole(&self) -> Vec<u8> {
         match self.run() {
             (out, _, Some(lent)) => self.copy_lent(out, &lent),
@@ -271,15 +270,15 @@ impl PinnedRead {
         out
     }
 
-    /// The value that it was lent.
+    /// Returns the value behind a zero-copy reference.
     pub fn lent_value(&self, lent: &Lent) -> Value<'_> {
         self.pinned.pin.long_value(lent.value)
     }
 
-    /// The same read of what is there now, if that lends the very same bytes: then this one need
-    /// not be held any longer.
+    /// Moves the read to the newer root `pinned` if that has the identical bytes, so that the old
+    /// pin can be released.
     pub fn renewed(&self, pinned: PinnedRoot, lent: &Lent) -> Option<PinnedRead> {
-        // A shard may have been given a peer's pool meanwhile.
+        // A snapshot may have replaced the pool meanwhile.
         if !pinned.pin.is_of_the_pool_of(&self.pinned.pin) {
             return None;
         }
@@ -288,11 +287,11 @@ impl PinnedRead {
         (fresh.run().2.as_ref() == Some(lent)).then_some(fresh)
     }
 
-    /// What does instead of it without its root: the same read on `pinned`, if that lends the very
-    /// same bytes.
+    /// Returns a replacement that does not need this root: the same read on `pinned`, if that has
+    /// the identical bytes.
     ///
     /// # Errors
-    /// It does not: the whole reply.
+    /// Otherwise, the complete reply.
     pub(crate) fn let_go(&self, pinned: PinnedRoot) -> Result<PinnedRead, Vec<u8>> {
         match self.run() {
             (out, _, Some(lent)) => {

@@ -1,5 +1,5 @@
-//! Where a pool on a device is found: a link in `--dir` under the pool's usual name, so that later
-//! starts, `cairn check` and `cairn inspect` find it as they find a file.
+//! A pool on a device is a symlink in `--dir` under the pool's usual name, so that later starts,
+//! `cairn check` and `cairn inspect` find it like a file.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,10 +9,10 @@ use cairn_store::media::is_device;
 
 use super::recovery::pool_path;
 
-/// Has `dir` lead to the devdax device `device`.
+/// Links the devdax `device` into `dir`.
 ///
 /// # Errors
-/// A text that says why it cannot, and what to do. Nothing is changed then.
+/// A message with the problem and its remedy. Nothing is changed then.
 pub fn link_device(dir: &Path, device: &Path) -> Result<(), String> {
     let (link, shown) = (pool_path(dir, ShardId::FIRST), device.display());
     if !is_device(device) {

@@ -1,8 +1,7 @@
-//! Where a replica's pool lies, and how a peer's comes there and takes its place.
+//! The location of a replica's pool, and its replacement by a received snapshot.
 //!
-//! The pool changes its name and the log forgets what came before it, and a crash may come between
-//! the two: a note beside the pool says which entry it brought, so that the next start does not take
-//! the log for one that was cut short.
+//! Installation renames the pool and then purges the log, and a crash can come in between. A marker
+//! file records the snapshot's last entry, so that recovery does not treat the log as truncated.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,63 +15,63 @@ use super::recency_file::RecencyFile;
 use super::stuck_note::StuckNote;
 use crate::raft::types::addresses;
 
-/// What the name of a pool ends in whose replica has left its group.
+/// Extension of a pool whose replica has left its group.
 pub const LEFT: &str = "left";
 
-/// What the name of the [`StuckNote`] ends in.
+/// Extension of the [`StuckNote`] file.
 const STUCK: &str = "stuck";
 
 /// The last entry in a pool.
 pub type Applied = (Term, LogIndex);
 
-/// The place of a pool.
+/// The storage location of a pool.
 pub trait PoolLocation: Send + Sync {
-    /// Where it is, for messages.
+    /// Describes the location, for messages.
     fn place(&self) -> String;
 
-    /// Opens the pool that lies there, or makes one.
+    /// Opens or creates the pool.
     ///
     /// # Errors
-    /// A text that says what, where, and what to do.
+    /// A message with the problem, its location and the remedy.
     fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String>;
 
-    /// Takes in a peer's pool beside it: goes on with what has come of that one before, or begins.
+    /// Starts or resumes receiving a snapshot beside the pool.
     ///
     /// # Errors
-    /// There is no room for it, or the medium failed.
+    /// There is no space, or the storage failed.
     fn arrive(&self, head: Head, options: &PoolOptions) -> Result<Import, String>;
 
-    /// Removes what has come of a peer's pool, if anything has.
+    /// Removes a partly received snapshot, if any.
     fn discard_arriving(&self);
 
-    /// Whether another pool may take its place.
+    /// Checks that a snapshot can replace the pool.
     ///
     /// # Errors
-    /// Why not, and what to do.
+    /// A message with the reason and the remedy.
     fn check_replaceable(&self) -> Result<(), String>;
 
-    /// Puts a pool that has arrived in its place, durably, with the note of what it brought.
+    /// Durably replaces the pool with a received snapshot, and writes the install marker.
     ///
     /// # Errors
-    /// What failed; the old pool lies there still.
+    /// The failure. The old pool is still in place.
     fn put(&self, imported: Imported) -> Result<(), String>;
 
-    /// Whether the pool there, which holds entries up to `applied`, is a peer's that nothing has
-    /// been committed to since it came: the log need not hold what led to it.
+    /// Whether the pool, at `applied`, is an installed snapshot without a later checkpoint. The log
+    /// need not reach it then.
     fn has_brought(&self, applied: Applied) -> bool;
 
-    /// Takes note that the log goes on behind what the pool brought.
+    /// Removes the install marker, once the log continues after the snapshot.
     fn forget(&self);
 
-    /// Whether the replica has yet to be filled by its group.
+    /// Whether the replica's initial sync is incomplete.
     fn is_filling(&self) -> bool {
         false
     }
 
-    /// Takes note, durably, that it is filled.
+    /// Durably records that the initial sync is complete.
     fn end_filling(&self) {}
 
-    /// The file in which the record of use is kept, if there is a place for one.
+    /// Returns the access metadata file, if this location supports one.
     fn recency(&self) -> Option<RecencyFile> {
         None
     }
@@ -82,7 +81,7 @@ pub trait PoolLocation: Send + Sync {
         None
     }
 
-    /// Takes note of that operation, or that there is none.
+    /// Records or clears the stuck operation.
     fn note_stuck(&self, _note: Option<&StuckNote>) {}
 }
 
@@ -96,17 +95,17 @@ impl PoolFile {
         PoolFile(path.into())
     }
 
-    /// Opens the pool that lies there, or makes one, without waiting for the disk: nothing of it may
-    /// be changed before its committer has begun.
+    /// Opens or creates the pool without waiting for the disk. It must not be modified until its
+    /// checkpointer has started.
     ///
     /// # Errors
-    /// A text that says what, where, and what to do.
+    /// A message with the problem, its location and the remedy.
     pub fn open_early(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
         Store::open_file_early(&self.0, options).map_err(|error| error.to_string())
     }
 
-    /// Who was in the pool's group when it was last committed, and where; nobody where that is not
-    /// known. O(1), and nothing is opened.
+    /// Returns the members and their addresses at the last checkpoint; empty if unknown. O(1),
+    /// without opening the pool.
     pub fn members(&self) -> Vec<(NodeId, String)> {
         let copies = look_at_superblocks(&self.0).into_iter().flatten();
         let good = copies.filter_map(|copy| match copy.content {
@@ -116,25 +115,25 @@ impl PoolFile {
         good.max_by_key(|state| state.sequence).map_or(Vec::new(), |s| addresses(&s.membership))
     }
 
-    /// Where a pool arrives that is to take its place.
+    /// Returns the path of an incoming snapshot.
     pub fn incoming(&self) -> PathBuf {
         self.beside("incoming")
     }
 
-    /// The note of which entry the last pool that was put here brought.
+    /// Returns the path of the install marker, which holds the snapshot's last entry.
     fn note(&self) -> PathBuf {
         self.beside("brought")
     }
 
-    /// The note that the replica has yet to be filled by its group.
+    /// Returns the path of the marker for an incomplete initial sync.
     fn filling(&self) -> PathBuf {
         self.beside("filling")
     }
 
-    /// Takes note of that, durably, before there is a pool.
+    /// Durably marks the initial sync as incomplete. Call before creating the pool.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The marker cannot be written.
     pub fn begin_filling(&self) -> Result<(), String> {
         let path = self.filling();
         let written = File::create(&path).and_then(|file| file.sync_all());
@@ -142,41 +141,41 @@ impl PoolFile {
         written.map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
-    /// Takes note, durably, that the replica has left its group: its pool has another name from here on, and
-    /// nobody begins with it again.
+    /// Durably renames the pool of a replica that has left its group, so that it is never opened
+    /// again.
     ///
     /// # Errors
-    /// The medium failed.
+    /// The storage failed.
     pub fn leave(&self) -> Result<(), String> {
         let renamed = std::fs::rename(&self.0, self.beside(LEFT));
         let renamed = renamed.and_then(|()| self.sync_folder());
         renamed.map_err(|error| format!("{}: {error}", self.0.display()))
     }
 
-    /// Writes the note of the operation at which the replica is stuck.
+    /// Records the operation at which the replica is stuck.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub fn write_stuck(&self, note: &StuckNote) -> Result<(), String> {
         let path = self.beside(STUCK);
         std::fs::write(&path, note.to_string())
             .map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
-    /// Whether a pool lies here that was left.
+    /// Whether a removed replica's pool still exists.
     pub fn is_left(&self) -> bool {
         self.beside(LEFT).exists()
     }
 
-    /// Removes it, and all that lay beside it.
+    /// Deletes a removed replica's pool and its auxiliary files.
     ///
     /// # Errors
-    /// The pool cannot be removed.
+    /// The pool cannot be deleted.
     pub fn remove_left(&self) -> Result<(), String> {
         self.note_stuck(None);
         self.recency().iter().for_each(RecencyFile::remove);
         for beside in [self.incoming(), self.note(), self.filling(), resume_path(&self.0)] {
-            // Mostly there is none.
+            // These usually do not exist.
             let _ = std::fs::remove_file(beside);
         }
         let left = self.beside(LEFT);
@@ -194,7 +193,7 @@ impl PoolFile {
         name.into()
     }
 
-    /// Writes the note, durably.
+    /// Durably writes the install marker.
     fn write_note(&self, applied: Applied) -> Result<(), String> {
         let path = self.note();
         let write = || {
@@ -206,7 +205,7 @@ impl PoolFile {
         write().map_err(|error| format!("writing {}: {error}", path.display()))
     }
 
-    /// Whether the note is there.
+    /// Whether the install marker exists.
     #[cfg(test)]
     pub(crate) fn has_note(&self) -> bool {
         self.note().exists()
@@ -231,7 +230,7 @@ impl PoolLocation for PoolFile {
     }
 
     fn discard_arriving(&self) {
-        // Mostly there is none. What cannot be removed is tried again.
+        // It usually does not exist. A failed removal is retried later.
         let _ = std::fs::remove_file(self.incoming());
     }
 
@@ -256,7 +255,7 @@ impl PoolLocation for PoolFile {
     }
 
     fn forget(&self) {
-        // Left there it does no harm: it speaks of a pool that has nothing new.
+        // A leftover marker is harmless: it only matches an unchanged pool.
         let _ = std::fs::remove_file(self.note());
     }
 
@@ -274,7 +273,7 @@ impl PoolLocation for PoolFile {
                 tracing::warn!("{error}: `cairn repair` will not know of the operation")
             }
             Some(Ok(())) => {}
-            // Mostly there is none, and one that stays names an entry which the pool has.
+            // It usually does not exist, and a leftover refers to an applied entry.
             None => drop(std::fs::remove_file(self.beside(STUCK))),
         }
     }
@@ -284,8 +283,8 @@ impl PoolLocation for PoolFile {
     }
 
     fn end_filling(&self) {
-        // One that stays keeps the replica from campaigning after the next start, until it has heard from a
-        // leader again.
+        // A leftover marker only prevents campaigning after the next start, until a leader is
+        // heard.
         let _ = std::fs::remove_file(self.filling()).and_then(|()| self.sync_folder());
     }
 }

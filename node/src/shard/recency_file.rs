@@ -1,7 +1,7 @@
-//! The file beside a pool that keeps its record of use over a restart.
+//! The file beside a pool that preserves its access metadata across restarts.
 //!
-//! In memory the record lies in the file itself. On a disk a store into a mapped page could wait for the disk, and no
-//! read may do that: there the file is a copy.
+//! On memory-backed storage the metadata is mapped from the file. On a disk the file is a copy,
+//! because a store to a mapped page could block on I/O, which reads must not.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,7 +11,7 @@ use cairn_store::{Bucket, Cells};
 
 use crate::ops::host;
 
-/// The place of that file.
+/// The path of the access metadata file.
 #[derive(Clone, Debug)]
 pub struct RecencyFile(PathBuf);
 
@@ -21,8 +21,8 @@ impl RecencyFile {
         RecencyFile(path)
     }
 
-    /// The cells that the last process has left: in place if `is_in_memory`, else a copy. None if there are none, or more
-    /// than `most_bytes`.
+    /// Loads the previous process's cells: mapped if `is_in_memory`, else copied. `None` if the
+    /// file is missing or exceeds `most_bytes`.
     pub fn open(&self, is_in_memory: bool, most_bytes: u64) -> Option<Cells> {
         let _ = std::fs::remove_file(self.draft());
         let file = OpenOptions::new().read(true).write(true).open(&self.0).ok()?;
@@ -30,10 +30,10 @@ impl RecencyFile {
         if is_in_memory { Cells::map(&file) } else { Cells::read(&file) }.ok()
     }
 
-    /// Maps a new file of `len` empty buckets, which is to be [put](Self::put) in place.
+    /// Maps a new file of `len` empty buckets, to be [installed](Self::put) later.
     ///
     /// # Errors
-    /// The system's, or the medium would not have `spare_bytes` left.
+    /// I/O errors, or less than `spare_bytes` would stay free.
     pub fn create(&self, len: usize, spare_bytes: u64) -> io::Result<Cells> {
         self.with_draft(len, spare_bytes, |file| {
             file.set_len((len * size_of::<Bucket>()) as u64)?;
@@ -41,15 +41,15 @@ impl RecencyFile {
         })
     }
 
-    /// Has the new file take the place of the old one.
+    /// Replaces the old file with the new one.
     ///
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn put(&self) -> io::Result<()> {
         std::fs::rename(self.draft(), &self.0)
     }
 
-    /// Has a copy of `cells` take the place of the file.
+    /// Replaces the file with a copy of `cells`.
     ///
     /// # Errors
     /// As [`create`](Self::create).
@@ -76,7 +76,7 @@ impl RecencyFile {
         fill: impl FnOnce(&File) -> io::Result<T>,
     ) -> io::Result<T> {
         let (draft, len_bytes) = (self.draft(), (len * size_of::<Bucket>()) as u64);
-        // An old draft may still be mapped, so it must not be cut.
+        // An old draft may still be mapped, so unlink it rather than truncate it.
         let _ = std::fs::remove_file(&draft);
         let folder = draft.parent().ok_or(io::ErrorKind::NotFound)?;
         if host::free_bytes(folder)? < len_bytes + spare_bytes {

@@ -1,8 +1,7 @@
-//! From what lies on the medium to a replica that can lead: the pool's last committed epoch, and on
-//! top of it every entry of the log that is not in there.
+//! Crash recovery: opens the pool's last checkpoint and replays the later log entries.
 //!
-//! Nothing here is proportional to the data: the pool opens as it is, and the log holds what two
-//! epochs wrote at most.
+//! Recovery time does not depend on the data size: the pool opens in place, and the log holds at
+//! most two epochs of writes.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -22,7 +21,7 @@ use crate::ops::{clock, entropy, host};
 use crate::raft::types::{encode_applied_membership, is_only_member, voters};
 use crate::raft::vote::Vote;
 
-/// Where the pool of a shard lies inside `--dir`.
+/// Returns the path of a shard's pool in `--dir`.
 pub fn pool_path(dir: &Path, shard: ShardId) -> PathBuf {
     dir.join(format!("shard-{shard}.pool"))
 }
@@ -33,12 +32,12 @@ pub fn other_pools(dir: &Path) -> Vec<(ShardId, PathBuf)> {
     pools.map(|shard| (shard, pool_path(dir, shard))).collect()
 }
 
-/// The shards whose replica was left inside `--dir` when its node died.
+/// Returns the shards whose removal a crash interrupted.
 pub fn left_pools(dir: &Path) -> Vec<ShardId> {
     shards_of(dir, &format!(".pool.{LEFT}"))
 }
 
-/// The shards but the first that have a file whose name ends so.
+/// Returns the shards, except the first, that have a file with the suffix `end`.
 fn shards_of(dir: &Path, end: &str) -> Vec<ShardId> {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let number = |name: &str| name.strip_prefix("shard-")?.strip_suffix(end)?.parse().ok();
@@ -51,32 +50,32 @@ fn shards_of(dir: &Path, end: &str) -> Vec<ShardId> {
 /// The log's directory inside `--dir`.
 pub const LOG_DIR: &str = "log";
 
-/// A lone node's id in its group.
+/// The node id of a standalone node.
 pub const LONE_NODE: NodeId = NodeId(1);
 /// The file that marks a restored directory until a node has served it.
 pub const RESTORED: &str = "restored";
 
-/// What is open and replayed, before the replica exists.
+/// A shard's recovered state, from which its replica is started.
 pub struct Recovery {
-    /// Whose data it is.
+    /// The shard.
     pub shard: ShardId,
     /// The engine at the last entry of the log.
     pub engine: Engine,
-    /// Where its pool lies.
+    /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
-    /// Commits its epochs.
+    /// The pool's checkpointer.
     pub committer: Committer,
     /// The log.
     pub log: Arc<Log>,
-    /// What the log lies on.
+    /// The log's storage type.
     pub log_medium: Medium,
-    /// What was there.
+    /// The recovery summary.
     pub found: Found,
     /// The last run's writes are known to be here, synced or not, whatever the machine's boot id says.
     pub has_all: bool,
 }
 
-/// What recovery found, for the ready line and INFO.
+/// A recovery summary, for the ready line and INFO.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// The pool was created now.
@@ -91,7 +90,7 @@ pub struct Found {
     pub replayed_ops: u64,
     /// Bytes of the log that were read.
     pub scanned_bytes: u64,
-    /// What an operator should know.
+    /// Warnings for the operator.
     pub notes: Vec<String>,
     /// Why the rest of the log could not be applied: only reads are served.
     pub halted: Option<String>,
@@ -106,46 +105,45 @@ pub struct Options<'a> {
     pub shard: ShardId,
     /// When a write is durable on files.
     pub durability: Durability,
-    /// What the pool may take.
+    /// The memory limit, from which the pool's capacity is derived.
     pub capacity_bytes: u64,
-    /// None: the log's entries are this node's to apply. A member of a group learns from the others
-    /// which of them are.
+    /// `None` on a standalone node, which replays its whole log. A member learns from its group
+    /// which entries are committed.
     pub member: Option<Member>,
 }
 
-/// Who a member of a group is.
+/// The identity of a group member.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
     /// Its id.
     pub node: NodeId,
-    /// What a new pool of it hashes with, the same on all members: what is drawn goes by the order of
-    /// hashes.
+    /// The hash key of a new pool. Equal on all members, because random picks depend on hash order.
     pub hash_key: [u64; 2],
 }
 
 /// A pool and a log that were opened and are not known yet to belong together.
 pub struct Pair {
-    /// Where the pool lies.
+    /// The pool's location.
     pub location: Arc<dyn PoolLocation>,
-    /// The pool, who commits it, and what opening it found.
+    /// The pool, its checkpointer and its state at opening.
     pub pool: (Store, Committer, Opened),
-    /// The log, and what opening it found.
+    /// The log and its state at opening.
     pub log: (Arc<Log>, Recovered),
-    /// What the log lies on.
+    /// The log's storage type.
     pub log_medium: Medium,
 }
 
-/// Opens pool and log and replays.
+/// Opens the pool and the log, and replays.
 ///
 /// # Errors
-/// A text that says what, where, and what to do. Nothing that lies there is changed then, but for
-/// what opening mends.
+/// A message with the problem, its location and the remedy. The files are unchanged, except for
+/// repairs made while opening.
 pub fn recover(options: Options<'_>) -> Result<Recovery, String> {
     recover_with(options, |location, pool| location.open(pool))
 }
 
-/// The same for a member that is to answer reads while its disk is busy: its pool's committer has not
-/// begun yet, which whoever commits ([`super::threads::committer::CommitterThread`]) makes up for.
+/// Like [`recover`], for a member that should serve reads while its disk is busy.
+/// [`super::threads::committer::CommitterThread`] starts the pool's checkpointer later.
 ///
 /// # Errors
 /// As [`recover`].
@@ -154,7 +152,7 @@ pub fn recover_early(options: Options<'_>) -> Result<Recovery, String> {
     recover_with(options, PoolFile::open_early)
 }
 
-/// The same of another shard, whose log is part of the node's, which is open.
+/// Recovers a further shard on the node's already open log.
 ///
 /// # Errors
 /// As [`recover`].
@@ -169,10 +167,10 @@ pub fn recover_beside(
     resume(&options, Pair { location, pool, log: (Arc::clone(log), recovered), log_medium })
 }
 
-/// The same of all shards of a lone node that does not run, the first of them first.
+/// Recovers all shards of a stopped standalone node, in order.
 ///
 /// # Errors
-/// As [`recover`]; the pool of a shard is missing.
+/// As [`recover`], or a shard's pool is missing.
 pub fn recover_all(
     dir: &Path,
     durability: Durability,
@@ -217,7 +215,7 @@ fn recover_with(
     resume(&options, Pair { location, pool, log, log_medium })
 }
 
-/// A pool's place, the pool, who commits it, and what opening it found.
+/// A pool's location, the pool, its checkpointer and its state at opening.
 type OpenPool = (Arc<PoolFile>, (Store, Committer, Opened));
 
 fn open_pool(
@@ -227,8 +225,7 @@ fn open_pool(
     let pool_path = pool_path(options.dir, options.shard);
     let there_bytes = std::fs::metadata(&pool_path).map_or(0, |meta| meta.len());
     let pool_options = PoolOptions {
-        // While replaying the operator's new number must not turn down what was acknowledged
-        // under the old one.
+        // A lowered limit must not make replay reject writes acknowledged under the old one.
         capacity_bytes: pool_bytes(options.capacity_bytes).max(there_bytes.saturating_mul(2)),
         new_hash_key: options
             .member
@@ -240,8 +237,8 @@ fn open_pool(
     Ok((location, pool))
 }
 
-/// Goes on with a pool and a log, wherever they lie, if they are of one piece: replays. The
-/// directory in `options` is for messages.
+/// Checks that an opened pool and log match, and replays. The directory in `options` is only used
+/// in messages.
 ///
 /// # Errors
 /// As [`recover`].
@@ -253,7 +250,8 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
         opened.applied = store.applied();
         watch.lap("gone on where the last process ended");
     }
-    // What changed that has been synced with all before it, so a log that ends sooner knows no better.
+    // A membership change is synced with all earlier entries, so a shorter log has no newer
+    // membership than the pool.
     let is_only = |own: Member| is_only_member(own.node, store.membership());
     let owes_nobody = options.member.is_none_or(is_only);
     check_pair(options, &*location, &opened, &recovered, &log, owes_nobody)?;
@@ -280,16 +278,16 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
         }
     }
     if let Some(reason) = opened.read_only {
-        // What the log holds beyond the pool is read too, and committed never.
+        // Entries beyond the pool can be read, but are never checkpointed.
         found.halted = Some(format!("{}: {reason}", location.place()));
     }
     found.keys = engine.store().view().all_keys() + engine.store().len(Db::STAGE);
     if found.halted.is_none() {
         watch.lap(&format!("{} operations replayed", found.replayed_ops));
-        // A lone node's limit is about to be made this one; a member's is the group's affair.
+        // A standalone node is about to adopt this limit. A member's limit is set by its group.
         let store = engine.store_mut();
         let capacity_bytes = match store.limit_bytes() {
-            // A new member may be sent a pool whose limit is filled.
+            // A new member may receive a pool that is full to its limit.
             0 => pool_bytes(options.capacity_bytes),
             _ if alone => store.capacity_under(options.capacity_bytes),
             limit_bytes => store.capacity_under(options.capacity_bytes.max(limit_bytes)),
@@ -312,8 +310,8 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
     })
 }
 
-/// Has the pool be what the last process left on this boot of the machine, as far as its log reaches; false: it
-/// is what that committed last.
+/// Resumes from the previous process's savepoint, if it is from this boot and the log covers it.
+/// Otherwise returns false, and the pool stays at its checkpoint.
 fn go_on(store: &mut Store, recovered: &Recovered, shard: ShardId) -> Result<bool, String> {
     let last = recovered.shards.get(&shard).and_then(|state| state.last);
     let Some(last) = last else { return Ok(false) };
@@ -322,8 +320,7 @@ fn go_on(store: &mut Store, recovered: &Recovered, shard: ShardId) -> Result<boo
     })
 }
 
-/// Makes this node the only member of its group: a new one's pool knows of none yet, and who starts a
-/// member's data alone has nobody else left.
+/// Makes this node the only member: for a new pool, or for a member's data started standalone.
 fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
     if is_only_member(LONE_NODE, store.membership()) {
         return Ok(());
@@ -336,13 +333,13 @@ fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
         );
     }
     let alone = voters([(LONE_NODE, String::new())]);
-    // Behind whatever the log says of others.
+    // Supersedes any membership in the log.
     let (term, index) = store.applied();
     let bytes = encode_applied_membership(LogId::new(term, index), &alone);
     store.set_membership(&bytes).map_err(|error| error.to_string())
 }
 
-/// Tells the log, when verbose, what each step of a start took.
+/// Logs the duration of each startup step at debug level.
 struct Watch(Instant);
 
 impl Watch {
@@ -353,8 +350,8 @@ impl Watch {
     }
 }
 
-/// What the log lies on, or will: asked of its own directory, for the pool may lie on a device, and
-/// either may be a mount of its own.
+/// Returns the log's storage type, from its own directory: the pool may be a device, and either may
+/// be a separate mount.
 fn log_medium(options: &Options<'_>, pool: Medium) -> Result<Medium, String> {
     let dir = options.dir.join(LOG_DIR);
     let place = if dir.is_dir() { dir.as_path() } else { options.dir };
@@ -385,8 +382,8 @@ fn open_log(options: &Options<'_>, medium: Medium) -> Result<(Log, Recovered), S
     Log::open(&log_options).map_err(|error| error.to_string())
 }
 
-/// Pool and log must be of one piece: either alone would be a silent loss of what was acknowledged.
-/// `owes_nobody`: no other node counts on what this one had.
+/// Checks that pool and log match, since either alone would silently lose acknowledged writes.
+/// `owes_nobody`: no other node relies on this node's log.
 fn check_pair(
     options: &Options<'_>,
     location: &dyn PoolLocation,
@@ -413,8 +410,8 @@ fn check_pair(
     };
     let is_lost = owes_nobody && options.durability == Durability::EverySec && !recovered.created;
     if is_lost || location.has_brought(opened.applied) {
-        // The page cache took the log's end with it, not what the pool had synced; or the pool is a
-        // peer's, and the log has yet to go on behind it.
+        // Either the unsynced log tail was lost while the pool was synced, or the pool is an
+        // installed snapshot that the log has yet to follow.
         log.purge(shard, LogId::new(term, applied)).map_err(|error| error.to_string())?;
         return match options.member {
             None if log.vote(shard).is_none() => vote_behind(log, shard, term),
@@ -429,7 +426,7 @@ fn check_pair(
             "restore both from one backup, or start with --durability everysec once to give up \
              what the log held"
         }
-        // What it promised the others was in there.
+        // The lost log held entries and votes that other members rely on.
         false => {
             "start with an empty --dir, and it joins again as a new member; only if no other member \
              has the data any more, remove node.json instead and start this one alone, with \
@@ -442,13 +439,13 @@ fn check_pair(
     ))
 }
 
-/// Has a lone node's log know of the term that the pool ends in: a log that was made now does not, and
-/// nobody leads in a term before that of an entry there is.
+/// Records the pool's last term in a standalone node's new log, so that it never leads in an
+/// earlier term.
 fn vote_behind(log: &Log, shard: ShardId, term: Term) -> Result<(), String> {
     let vote = Vote { term, node: LONE_NODE, committed: false, boot_id: boot_id() };
     let (tell, told) = mpsc::channel();
     let done = Box::new(move |saved| {
-        // Whoever waits for it is below.
+        // The receiver is awaited below.
         let _ = tell.send(saved);
     });
     log.save_vote(shard, &vote.encode(), done);
@@ -456,17 +453,17 @@ fn vote_behind(log: &Log, shard: ShardId, term: Term) -> Result<(), String> {
     saved.map_err(|error| error.to_string())
 }
 
-/// Whether a pool and a log are of one piece.
+/// Whether a pool and a log match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pairing {
-    /// The log has all that the pool has not.
+    /// The log has all entries after the pool's last.
     Whole,
     /// Entries are missing between the pool and the log.
     PoolTooOld {
         /// The first entry that the log has.
         first: LogIndex,
     },
-    /// The pool has entries behind the log's end.
+    /// The pool is ahead of the log's end.
     LogTooShort {
         /// The last entry that the log has.
         last: LogIndex,
@@ -495,7 +492,7 @@ fn notes(opened: &Opened, recovered: &Recovered) -> Vec<String> {
     opened.note.clone().into_iter().chain(cut).collect()
 }
 
-/// The machine's boot, 128 bits; zeros where the kernel tells none.
+/// Returns the machine's boot id, or zeros if unavailable.
 pub fn boot_id() -> [u8; 16] {
     let digits = host::boot_id().replace('-', "");
     u128::from_str_radix(&digits, 16).map(u128::to_be_bytes).unwrap_or_default()

@@ -1,5 +1,5 @@
-//! Applies entries again, from the log: at the start of a lone node, and where a replica goes back after an operation
-//! has failed.
+//! Log replay: at the start of a standalone node, and when a replica rewinds after a failed
+//! operation.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +22,7 @@ use crate::ops::host;
 
 /// Bytes of entries that are held at once.
 const REPLAY_BYTES: usize = 16 << 20;
-/// Keys for which it is worth starting threads.
+/// Minimum number of keys for parallel prefaulting.
 const WARM_KEYS: usize = 256;
 
 /// A shard's entries in the node's log.
@@ -41,12 +41,12 @@ pub struct Replayed {
     pub ops: u64,
 }
 
-/// Why a replay has not come to its end.
+/// Why a replay stopped early.
 #[derive(Debug)]
 pub(crate) enum Stopped {
     /// The log cannot be read.
     Log(LogError),
-    /// The operation in this place, in an entry of this term, cannot be applied.
+    /// The operation at this position, in an entry of this term, cannot be applied.
     At(Position, Term, Unapplied),
 }
 
@@ -59,10 +59,10 @@ impl std::fmt::Display for Stopped {
     }
 }
 
-/// What lies in the log behind an entry that cannot be applied.
+/// A summary of the log after an entry that cannot be applied.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ahead {
-    /// Void operations, each with the entry that says so.
+    /// Aborted operations, each with the index of its abort record.
     pub(crate) voids: Vec<(Void, LogIndex)>,
     /// The terms of the entries.
     pub(crate) terms: BTreeSet<Term>,
@@ -71,12 +71,12 @@ pub(crate) struct Ahead {
 }
 
 impl Entries<'_> {
-    /// The index behind the last one.
+    /// Returns the index after the last entry.
     pub(crate) fn end(self) -> LogIndex {
         self.log.last(self.shard).map_or(LogIndex(0), |last| last.index.next())
     }
 
-    /// Shows those of a range to `visit`, some at a time.
+    /// Passes the entries of a range to `visit`, in batches.
     fn visit(
         self,
         Range { mut start, end }: Range<LogIndex>,
@@ -90,7 +90,7 @@ impl Entries<'_> {
         Ok(())
     }
 
-    /// Adds what the entries of a range say to `ahead`.
+    /// Adds the entries of a range to the summary `ahead`.
     pub(crate) fn look_ahead(
         self,
         range: Range<LogIndex>,
@@ -108,7 +108,7 @@ impl Entries<'_> {
         })
     }
 
-    /// Applies those that the engine lacks: all, or up to the operation at `until`.
+    /// Applies the entries that the engine lacks: all, or up to the operation at `until`.
     pub(crate) fn replay(
         self,
         engine: &mut Engine,
@@ -122,7 +122,7 @@ impl Entries<'_> {
         })
     }
 
-    /// Has a lone node's log say that an operation is void; returns the entry that does.
+    /// Appends an abort record to a standalone node's log, and returns its index.
     fn append_void(self, void: &Void) -> Result<LogIndex, String> {
         let last = self.log.last(self.shard).ok_or("the log is empty")?;
         let (shard, term, index) = (self.shard, last.term, last.index.next());
@@ -165,12 +165,12 @@ fn apply(
     Ok(())
 }
 
-/// Touches what the entries will change, on all cores: the first touch of a page of a pool that was
-/// just mapped costs microseconds in the kernel, and that is most of what a replay costs.
+/// Prefaults the entries' keys on all cores. First-touch page faults, at microseconds each,
+/// dominate replay time.
 fn warm(engine: &Engine, entries: &[OwnedEntry]) {
     let mut keys: Vec<(Db, &[u8])> = Vec::new();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
-        // Whatever is wrong with an entry, applying it says so.
+        // Applying the entry reports the error.
         let Ok(operations) = Operations::decode(&entry.payload) else { return };
         for op in operations.ops().flatten().flat_map(parts) {
             keys.extend(first_key(op.command.spec(), op.argv()).map(|key| (Db(op.db), key)));
@@ -191,15 +191,15 @@ fn warm(engine: &Engine, entries: &[OwnedEntry]) {
     });
 }
 
-/// The operations of a transaction; any other is its own only part.
+/// Returns a transaction's operations, or else the operation itself.
 fn parts<'a>(op: OpRef<'a>) -> impl Iterator<Item = OpRef<'a>> {
     let is_transaction = op.command == CommandId::InternalExec;
     let body = op.argv().get(1).filter(|_| is_transaction).unwrap_or_default();
     operations(body).flatten().chain((!is_transaction).then_some(op))
 }
 
-/// Why an operation may be void that has failed in this way; None where the fault is this replica's, or its
-/// medium's. `is_replay` says that an earlier run may have applied it.
+/// Returns the cause for aborting an operation that failed with `fatal`, or `None` if the fault is
+/// local to this replica or its storage. With `is_replay`, an earlier run may have applied it.
 pub(crate) fn cause_of(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<VoidCause> {
     let is_medium_full = fatal.source.is_no_room() || store.medium_refusal().is_some();
     let has_outgrown = store.usage().extents_bytes > store.usage().capacity_bytes;
@@ -213,25 +213,25 @@ pub(crate) fn cause_of(fatal: &Fatal, store: &Store, is_replay: bool) -> Option<
     }
 }
 
-/// Gives the next operation all the room that an empty pool has under the limit. An operation that lacks room even
-/// then was never applied, so nobody has acknowledged it. False when this process cannot map so much.
+/// Gives the next operation as much space as an empty pool has. If it still does not fit, it was
+/// never applied or acknowledged. Returns false if this process cannot map that much.
 pub(crate) fn widen(store: &mut Store) -> bool {
     let usage = store.usage();
-    // For what is agreed on a pool may grow to twice its capacity.
+    // For committed entries, a pool may grow to twice its capacity.
     let wanted = store.capacity_under(store.limit_bytes().max(MEMORY_MIN)) + usage.used_bytes / 2;
     store.set_capacity_bytes(wanted.max(usage.capacity_bytes));
     2 * wanted <= store.capacity_bytes_max()
 }
 
-/// Why a lone node's pool does not get to the end of its log.
+/// Why a standalone node cannot replay its whole log.
 pub(crate) enum Behind {
-    /// It does not start.
+    /// The node must not start.
     Refused(String),
-    /// It serves what can be read.
+    /// The node serves reads only.
     Halted(String),
 }
 
-/// Replays a lone node's log to its end. An operation that fails is declared void, if the fault is its own.
+/// Replays a standalone node's whole log. An operation that fails through its own fault is aborted.
 pub(crate) fn catch_up(
     engine: &mut Engine,
     entries: Entries<'_>,
@@ -250,7 +250,8 @@ pub(crate) fn catch_up(
     }
 }
 
-/// Takes the engine back to its last epoch, and sees to it that the next replay does not stop where this one has.
+/// Rewinds the engine to its last epoch, and arranges that the next replay passes the failed
+/// operation.
 fn get_past(
     engine: &mut Engine,
     entries: Entries<'_>,
@@ -284,7 +285,7 @@ fn get_past(
         let Some(cause) = cause.filter(|_| !engine.is_void(*at)) else {
             location.note_stuck(Some(&StuckNote::new(*at, fatal)));
             return Err(match fatal.source.is_no_room() {
-                // Nothing is wrong that a start would not find right once there is room.
+                // A restart succeeds once space is freed.
                 true => {
                     refused(&format_args!("{stopped}; free space there and start the node again"))
                 }

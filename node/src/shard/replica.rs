@@ -1,20 +1,18 @@
-//! One replica of one shard: stamps what is submitted, has its group agree on it, applies and answers it.
+//! One replica of one shard: timestamps, replicates, applies and answers submissions.
 //!
-//! **Flat combining.** Submissions go into a queue; whoever gets the driver's lock takes all that
-//! is queued, makes entries of it, gives them to openraft and runs openraft's tasks, which append
-//! what is proposed and apply what is committed, for everyone. Whoever does not get the lock goes
-//! back to waiting: the holder looks once more after it let go, so nothing is left behind. On a
-//! memory log a group of one has applied an entry when its submitter's turn ends, and nobody waits.
-//! On a file the log's thread reports entries durable in order and wakes one waiter, which drives
-//! for all. What wakes openraft when nobody waits for a reply, its timers first of all, is driven
-//! by a thread of the replica's own.
+//! **Flat combining.** Submissions are queued. The thread that gets the driver lock drains the
+//! queue, builds entries, passes them to openraft and runs its tasks, which append and apply on
+//! behalf of all. Other threads keep waiting; the holder rechecks after unlocking, so nothing is
+//! missed. With an in-memory log, a standalone node applies an entry within its submitter's turn.
+//! With a file, the log thread reports durable entries in order and wakes one waiter to drive. A
+//! background thread drives timers and other work that no client waits for.
 //!
-//! A write passes three parts, each with state that the others cannot see: [`scripting`] runs a script on trial,
-//! [`proposing`] makes the entry, and [`applying`] gives it effect. `Replica` holds what they share, and its own
-//! files are about the group and the pool.
+//! A write passes three parts, each with private state: [`scripting`] dry-runs scripts,
+//! [`proposing`] builds the entry, and [`applying`] applies it. `Replica` holds their shared state;
+//! its other modules manage the group and the pool.
 //!
-//! Lock order: driver, then engine, then a submission's batch, then what is in flight, then the
-//! queue (held for a push or a swap only). Readers take the engine's lock alone.
+//! Lock order: driver, engine, a submission's batch, the entries in flight, the queue (held only
+//! for a push or swap). Readers take only the engine lock.
 
 mod applying;
 mod change;
@@ -99,7 +97,7 @@ use crate::raft::state_machine::GroupError;
 use crate::raft::timeouts::Timeouts;
 use crate::transport::SharedTransport;
 
-/// Between two looks whether an entry that takes long has been applied.
+/// Poll interval while a slow entry is being applied.
 const STAND_BY: Duration = Duration::from_millis(2);
 
 /// One replica of one shard.
@@ -117,28 +115,28 @@ pub struct Replica {
     log: Arc<Log>,
     queue: Mutex<VecDeque<Arc<Submission>>>,
     driver: Mutex<Proposer>,
-    /// The newest engine that every member has, as far as they have said which they have.
+    /// The newest engine version that all members have advertised.
     common_version: AtomicU16,
-    /// What was proposed here, in order.
+    /// Local proposals that are not applied yet, in order.
     in_flight: Mutex<VecDeque<InFlight>>,
     /// Runs the tasks of the consensus.
     executor: Arc<Executor>,
-    /// Of a member of a cluster.
+    /// Set on a cluster member.
     consensus: OnceLock<Consensus>,
-    /// What stands in its place where there is no other member.
+    /// Replaces `consensus` on a standalone node.
     alone: OnceLock<Arc<Alone>>,
     view: LeaderView,
     /// Whether a majority answers this leader.
     quorum: Arc<QuorumCheck>,
     pacing: Arc<Pacing>,
     timeouts: Timeouts,
-    /// The way to the other members.
+    /// The peer transport.
     transport: OnceLock<SharedTransport>,
     membership: Membership,
     leadership: Leadership,
-    /// A peer's pool that is on its way here.
+    /// The snapshot being received.
     pub(crate) arriving: Mutex<Option<Arriving>>,
-    /// When it was last said why a peer's pool is not taken, and why.
+    /// Throttles log messages about rejected snapshots.
     pub(crate) refused_pool: MessageThrottle,
     /// The backup that is being taken of the pool.
     pub(crate) backups: Backups,
@@ -147,31 +145,31 @@ pub struct Replica {
     stopped: AtomicBool,
     reason: OnceLock<GroupError>,
     on_stop: Box<dyn Fn(&GroupError) + Send + Sync>,
-    /// Commits the pool that took the place of the one whose committer is at work.
+    /// The checkpointer of a newly installed pool, until the checkpoint thread takes it.
     replaced: Mutex<Option<Committer>>,
-    /// What happens to keys, for other nodes.
+    /// Key events for other nodes.
     feed: Feed,
-    /// This node has no part in the shard any more: others answer what comes.
+    /// This node has left the shard, so requests are redirected.
     has_left: AtomicBool,
-    /// An entry that is too long for one record goes ahead in pieces.
+    /// An entry too large for one record is being staged in chunks.
     has_long: AtomicBool,
-    /// What was last said of a medium without room.
+    /// Throttles log messages about a full disk.
     said_full: MessageThrottle,
     pace: EpochPace,
     pool_room: PoolRoom,
     retention: LogRetention,
     eviction: Mutex<Eviction>,
-    /// Clients that wait for keys.
+    /// Blocked clients.
     pub(crate) waiters: Arc<Waiters>,
-    /// Name the batches that this node forwards.
+    /// Assigns dedup ids to the batches that this node forwards.
     senders: Senders,
-    /// Lets the batches of tenants in.
+    /// Schedules tenants' batches.
     pub(crate) turns: Turns,
     /// Runs scripts.
     pub scripting: Scripting,
-    /// Counted into by whoever applies.
+    /// Counters of the applying thread.
     stats: Arc<Stats>,
-    /// Counted into by the thread that commits.
+    /// Counters of the checkpoint thread.
     upkeep: Arc<Stats>,
 }
 
@@ -209,7 +207,7 @@ impl Replica {
         &self.view
     }
 
-    /// Makes a batch safe to send again, if it writes and all nodes keep receipts.
+    /// Assigns dedup ids that make a batch safe to retry, if it writes and all nodes support that.
     pub(crate) fn name(&self, batch: &mut Batch, is_binding: bool) {
         if batch.lacks_names() && !self.is_alone() && self.all_have_fourth_engine() {
             let sender = self.senders.take(self.wall_ms(), || self.executor.seeds().next_seed());
@@ -217,13 +215,12 @@ impl Replica {
         }
     }
 
-    /// Whether the group has one member by its nature.
+    /// Whether this is a standalone node's replica.
     pub fn is_alone(&self) -> bool {
         self.view.is_alone()
     }
 
-    /// Does what is due: openraft's timers, and what nobody else attends to. For the thread that drives
-    /// replicas, or a simulation in its place.
+    /// Fires timers and runs pending background work. Called by the driver thread or a simulation.
     pub fn attend(self: &Arc<Self>) {
         self.executor.fire();
         self.upgrade_unasked();
@@ -231,7 +228,7 @@ impl Replica {
         self.look_after_consensus();
     }
 
-    /// Ends a wait of the thread that drives it.
+    /// Wakes the driver thread.
     pub(crate) fn hurry(&self) {
         self.executor.hurry();
     }
@@ -241,14 +238,14 @@ impl Replica {
         self.engine.read()
     }
 
-    /// The same for a caller that looks only at the data, and not at the pool's slabs. Beside a long write it gets the
-    /// data from before that.
+    /// Like [`Self::read`], for callers that need only the data and not the slabs. During a slow
+    /// write it returns a read snapshot from before that write.
     #[inline]
     pub fn read_data(&self) -> DataGuard<'_> {
         self.engine.read_data()
     }
 
-    /// The same for a caller that may hold this or another shard's engine already. It never waits.
+    /// Non-blocking [`Self::read_data`], for callers that may already hold an engine lock.
     pub fn try_read_beside(&self) -> Option<DataGuard<'_>> {
         self.engine.try_read_recursive()
     }
@@ -258,12 +255,12 @@ impl Replica {
         self.shard
     }
 
-    /// Whether writes are acknowledged before the medium has them (`--durability everysec`).
+    /// Whether writes are acknowledged before they are synced (`--durability everysec`).
     pub fn acknowledges_early(&self) -> bool {
         self.log.is_lazy()
     }
 
-    /// Has the medium take all that was written so far; false when it does not.
+    /// Syncs the log. Returns whether that succeeded.
     pub async fn sync_log(&self) -> bool {
         let log = Arc::clone(&self.log);
         let synced = self.executor.aside(move || log.flush().is_ok());
@@ -280,7 +277,7 @@ impl Replica {
         Term(self.progress.term.load(Ordering::Acquire))
     }
 
-    /// The shard, for a line about its group; nothing for the first, which all nodes have.
+    /// Returns " of shard N" for log messages; empty for the first shard.
     fn among_shards(&self) -> String {
         match self.shard {
             ShardId::FIRST => String::new(),
@@ -288,8 +285,7 @@ impl Replica {
         }
     }
 
-    /// Whether an entry of the term that this node is in has been applied here, and with it all that was
-    /// agreed on before.
+    /// Whether an entry of the current term, and so every earlier commit, has been applied.
     pub fn is_in_term(&self) -> bool {
         self.is_alone() || self.term() == self.view.term()
     }
@@ -299,13 +295,13 @@ impl Replica {
         LogIndex(self.progress.index.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads and has yet to apply what earlier leaders left: perhaps what they
+    /// Whether this node leads but has yet to apply entries of earlier terms, which may have been
     /// acknowledged.
     fn has_inherited(&self) -> bool {
         !self.is_alone() && self.leads() && self.view.term() != self.term()
     }
 
-    /// All that was acknowledged lies up to here, on a leader.
+    /// On a leader: returns an index that covers all acknowledged writes.
     pub(crate) fn acknowledged(&self) -> LogIndex {
         let applied = self.applied();
         match self.has_inherited() {
@@ -315,45 +311,46 @@ impl Replica {
     }
 
     fn itself(&self) -> Arc<Replica> {
-        // Whoever calls holds one.
+        // The caller holds a strong reference.
         self.itself.upgrade().expect("it is in use")
     }
 
-    /// Whether the pool has ever named an artifact; true, too, while a writer has the engine. It never waits.
+    /// Whether the pool has ever referenced an artifact. Never blocks: returns true while the
+    /// engine is write-locked.
     pub fn may_have_artifacts(&self) -> bool {
         self.engine.try_read().is_none_or(|engine| engine.store().has_artifacts())
     }
 
-    /// Waits while the [engine is taken](Self::is_engine_taken). For threads with more to do than to wait for the
-    /// engine: what begins in between they do wait for.
+    /// Waits asynchronously while the [engine is busy](Self::is_engine_taken), for threads that
+    /// should not block on it. They can still block on work that starts afterwards.
     pub async fn stand_by(&self) {
         while self.is_engine_taken() {
             self.executor.rest(STAND_BY).await;
         }
     }
 
-    /// The same before [`Replica::read_data`].
+    /// Waits asynchronously until [`Replica::read_data`] would not block.
     pub async fn stand_by_for_data(&self) {
         while self.is_aside() && self.engine.stand_in().is_none() {
             self.executor.rest(STAND_BY).await;
         }
     }
 
-    /// Waits while an entry is applied aside: the data that can be read are being changed then.
+    /// Waits while an offloaded entry is partly applied, which makes the readable data outdated.
     pub async fn await_entry(&self) {
         while self.is_aside() && self.progress.is_halfway.load(Ordering::Relaxed) {
             self.executor.rest(STAND_BY).await;
         }
     }
 
-    /// The engine for a caller that must learn of every change behind what it sees.
+    /// Locks the engine for a caller that must be notified of every later change.
     pub fn read_to_watch(&self) -> DataGuard<'_> {
-        // A trial changes nothing.
+        // A read snapshot is safe during speculative execution, which changes nothing.
         let stand_in = self.engine.stand_in().filter(|_| !self.is_aside());
         stand_in.unwrap_or_else(|| RwLockReadGuard::map(self.read(), |engine| engine))
     }
 
-    /// Whether the pool may not be changed yet: nothing is applied before it may.
+    /// Suspends or resumes applying, for a pool that is not writable yet.
     pub(crate) fn hold_applies(&self, is_held: bool) {
         self.progress.is_aside.store(is_held, Ordering::SeqCst);
     }
@@ -368,12 +365,12 @@ impl Replica {
         self.reason.get()
     }
 
-    /// How keys are chosen that go when memory is full.
+    /// Returns the eviction settings.
     pub fn eviction(&self) -> Eviction {
         *self.eviction.lock()
     }
 
-    /// Changes it, and what the record of use counts.
+    /// Sets the eviction settings and the matching policy of the access metadata.
     pub fn set_eviction(&self, rules: Eviction) {
         *self.eviction.lock() = rules;
         let engine = self.read();
@@ -381,12 +378,12 @@ impl Replica {
         engine.set_evicts(rules.is_on());
     }
 
-    /// Puts another record of use in the place of the engine's.
+    /// Replaces the engine's access metadata.
     pub(crate) fn set_recency(&self, recency: Arc<Recency>) {
         self.engine.write().set_recency(recency);
     }
 
-    /// Gives up the data, once the replica has ended: connections that were not used since still hold it.
+    /// Releases the pool of a stopped replica, which idle connections may still reference.
     pub(crate) fn let_go(&self) {
         let mem = Arc::new(Mem::new(Box::new(HeapMedia::new(MEMORY_MIN))));
         let options =
@@ -398,8 +395,8 @@ impl Replica {
         }
     }
 
-    /// Stops the replica for good, and has the node told: what is in flight and all that comes is
-    /// answered with the reason.
+    /// Stops the replica permanently and notifies the node. Pending and later requests fail with
+    /// `reason`.
     pub fn stop(&self, reason: String) {
         if self.refuse_writes(reason)
             && let Some(reason) = self.reason.get()
@@ -408,13 +405,13 @@ impl Replica {
         }
     }
 
-    /// Applies nothing more, for an operation could not be applied, and skipping it would be to
-    /// invent another history. What can be read is served on.
+    /// Stops applying after an operation failed, since skipping it would fork the history. Reads
+    /// are still served.
     pub fn halt(&self, reason: String) {
         tracing::error!("{reason}; what can be read is served on");
         self.refuse_writes(reason);
         if let Some(consensus) = self.consensus.get().cloned() {
-            // Who leads and applies nothing would keep another from leading.
+            // A leader that cannot apply would block the election of another.
             drop(self.executor.spawn(async move { consensus.stop().await }));
         }
     }
@@ -434,14 +431,14 @@ impl Replica {
         queued.iter().for_each(|submission| self.refuse(submission));
         let why = self.reason.get().map_or("", |error| &error.reason);
         self.waiters.dismiss(&match self.has_left.load(Ordering::Acquire) {
-            // Others have the shard, and serve them.
+            // Other replicas will serve these clients.
             true => WaitEnd::Dismissed,
             false => WaitEnd::Failed(format!("MISCONF {why}")),
         });
         true
     }
 
-    /// Ends what was proposed and will not be applied here: others may have it, and apply it.
+    /// Ends a proposal that will not be applied here. Other replicas may still apply it.
     fn leave(&self, submission: &Arc<Submission>) {
         match self.is_alone() {
             true => self.refuse(submission),
@@ -451,7 +448,7 @@ impl Replica {
 
     fn refuse(&self, submission: &Arc<Submission>) {
         if self.has_left.load(Ordering::Acquire) {
-            // Others have the shard: it is for them.
+            // Redirect to the remaining replicas.
             return submission.end(Outcome::NotLeader);
         }
         let reason = self.reason.get().map_or("the shard has stopped", |error| &error.reason);

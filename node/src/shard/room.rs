@@ -1,8 +1,9 @@
-//! Whether what is about to be proposed will find room in the pool.
+//! Admission by pool capacity: whether a proposal will fit.
 //!
-//! An operation that runs out of room while it is applied makes every replica go back. So whoever proposes looks first.
-//! A write without room waits while the pool is committed and evacuated, has keys evicted where the policy allows, and
-//! is denied at last: the entry itself says which of its operations are answered `OOM`, on all replicas alike.
+//! An operation that runs out of space during apply forces every replica to rewind, so the leader
+//! checks first. A write that does not fit waits for checkpoints and compaction, triggers eviction
+//! if the policy allows, and is finally denied. The entry itself lists the operations that fail
+//! with `OOM`, so all replicas agree.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,59 +20,60 @@ use super::batch::{Batch, Submission};
 
 /// Bytes of operations that go into one record.
 pub const RECORD_BYTES: usize = 4 << 20;
-/// Bytes of one piece of what is staged. It fills whole chunks of the pool.
+/// Size of one staged chunk: a multiple of the pool's chunk size.
 pub const PIECE_BYTES: usize = (1_usize << 20).next_multiple_of(CHUNK_BYTES);
-/// The way to a stage, and the note of what hung below it.
+/// Space for the tree path to a stage, and the record of its dropped subtree.
 const STAGE_BYTES: u64 = 16 << 10;
 
-/// Times that a batch waits for the pool to be committed and evacuated, when that frees anything.
+/// How often a batch waits for a checkpoint and compaction, while that frees anything.
 const ROUNDS: u32 = 3;
 
-/// Bytes that operations walk, copy or remove together, from which on they are held to take long: some
-/// 20,000 elements, tens of milliseconds.
+/// Bytes visited, copied or removed at which operations count as slow: about 20,000 elements, or
+/// tens of milliseconds.
 pub(crate) const SLOW_BYTES: u64 = 2 << 20;
-/// The least effort of an operation from which readers get a stand-in: a few milliseconds.
+/// Minimum effort of an operation for readers to get a read snapshot: a few milliseconds.
 const LONG_BYTES: u64 = 512 << 10;
-/// A short operation in that sum.
+/// Effort charged for a small operation.
 pub(crate) const SHORT_BYTES: u64 = 100;
 
-/// A bound that is known at a glance is far above what operations take, and is promised until they
-/// were applied: it is good enough where so many of them would fit.
+/// The quick bound far exceeds real use and stays reserved until apply, so it is used only if this
+/// multiple of it fits.
 const GLANCES: u64 = 8;
 
-/// What became of the operations of a batch that were held against the room there is.
+/// The result of checking a batch's operations against the free space.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Weighed {
-    /// What those may take that find room.
+    /// The demand of the admitted operations.
     pub demand: Demand,
-    /// Those that find none, by number.
+    /// The indexes of the denied operations.
     pub denied: Vec<u32>,
-    /// What is wanted of the pool for those of them that could find room some time.
+    /// The space needed to admit those denied operations that could ever fit.
     pub wanted: Option<Demand>,
 }
 
-/// A batch's demand, if its length alone shows that there is as much; `before` is promised already.
+/// Returns a batch's demand if a quick bound from its size fits. `before` is already reserved.
 pub(crate) fn at_a_glance(engine: &Engine, batch: &Batch, before: Demand) -> Option<Demand> {
     let most = demand_at_most(batch.write_bytes() as u64, batch.work().into());
     with_plenty(engine, most, before).filter(|_| !batch.is_wide() && !engine.has_derived())
 }
 
-/// The estimate of a batch, with what it tries for clients that wait.
+/// Estimates a batch's demand, including its delivery attempts.
 pub(crate) fn estimate(engine: &Engine, batch: &Batch) -> Estimate {
     batch.estimate().unwrap_or_else(|| engine.estimate(operations(&batch.logged())))
 }
 
-/// The demand that must fit where no trial tells better. A pool can grow for the rest, unless its medium is full.
+/// Returns the demand that must fit without speculative execution. The pool can grow for the rest,
+/// unless its device is full.
 pub(crate) fn required(estimate: &Estimate, store: &Store) -> Demand {
     if store.refuses_to_grow() { estimate.demand(store) } else { estimate.least_demand(store) }
 }
 
-/// Whether the pool has that room.
+/// Whether `demand` fits in the pool, leaving `spare`.
 pub(crate) fn takes(store: &Store, demand: &Demand, spare: Spare) -> bool {
     store.has_plenty(demand, spare) || store.room_left().takes(demand, spare)
 }
 
-/// Whether the trial that is under way has left the room that must be there behind `ops`, and room for `more`.
+/// Whether the current speculative execution left the headroom that `ops` require, plus `more`.
 pub(crate) fn is_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
     let (store, more) = (engine.store(), more.and(engine.store().demand_of_snapshots()));
     if engine.trial_may_exceed() && store.can_exceed() {
@@ -86,7 +88,7 @@ pub(crate) fn is_left(engine: &Engine, ops: Ops<'_>, more: Demand) -> bool {
     spare.is_none_or(|spare| store.room_left().takes(&more, spare))
 }
 
-/// The room to stage so many bytes of operations, and to drop the stage. Short ones need none.
+/// Returns the space to stage `len_bytes` of operations and drop the stage; none for small ones.
 pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
     let to_stage = match (is_staged, len_bytes) {
         (false, ..=RECORD_BYTES) => return Demand::default(),
@@ -96,16 +98,16 @@ pub(crate) fn demand_of_stage(len_bytes: usize, is_staged: bool) -> Demand {
     to_stage.and(Store::demand_of_drop()).and(Demand::of_any_size(STAGE_BYTES))
 }
 
-/// The same for operations that take no more than `most` by themselves.
+/// Returns the demand of operations bounded by `most`, if the pool has ample space for it.
 pub(crate) fn with_plenty(engine: &Engine, most: Demand, before: Demand) -> Option<Demand> {
     let most = engine.store().demand_with_kept(most).and(engine.store().demand_at_a_glance());
     let room = before.and(most).and(Demand::of_any_size(most.bytes.saturating_mul(GLANCES - 1)));
     engine.store().has_plenty(&room, Spare::Deletes).then_some(most)
 }
 
-/// Holds what operations [require](required) against the room that is left, of which `before` is promised. Those of a
-/// transaction are denied together, and all of them where it `is_full` of content for one: to have done
-/// some would be worse than none, and Redis does none.
+/// Checks each operation's [required space](required) against the free space, of which `before` is
+/// reserved. A transaction is denied as a whole, as in Redis: if any part is, or if it may add data
+/// while the shard `is_full`.
 pub(crate) fn weigh(
     engine: &Engine,
     writes: &[u8],
@@ -116,7 +118,7 @@ pub(crate) fn weigh(
     let (mut weighed, mut admitted, mut all) =
         (Weighed::default(), Estimate::default(), Estimate::default());
     let required = |estimate: &Estimate| required(estimate, engine.store());
-    // An operation that frees must not be denied for one that takes room beside it.
+    // Admit freeing operations first, so that allocating ones cannot crowd them out.
     for frees in [true, false] {
         for (number, op) in (0u32..).zip(leaves(operations(writes))) {
             let is_read = op.command.spec().answered_by == AnsweredBy::Read;
@@ -145,7 +147,8 @@ pub(crate) fn weigh(
     weighed
 }
 
-/// Has all operations of a transaction denied of which one is, or that asks for room where it `is_full`.
+/// Extends `denied` to each whole transaction that has a denied part, or may add data while
+/// `is_full`.
 fn deny_whole(writes: &[u8], denied: &mut Vec<u32>, is_full: bool) {
     let mut end = 0;
     for op in operations(writes).flatten() {
@@ -173,7 +176,7 @@ pub(super) fn may_add(op: &OpRef<'_>) -> bool {
     }
 }
 
-/// Whether it is known at a glance that an entry does not take long.
+/// Whether a cheap check shows that an entry applies quickly.
 pub(crate) fn is_quick(engine: &Engine, entry: &Entry<'_>, bytes: u64) -> bool {
     let count = leaves(entry.ops()).try_fold(0, |count, op| {
         (!is_wide(&op) && !is_long_read(op.command.spec())).then_some(count + 1)
@@ -190,9 +193,9 @@ pub(crate) fn takes_long(engine: &Engine, entry: &Entry<'_>) -> bool {
     })
 }
 
-/// Whether one of them surely does, and so holds the engine for long.
+/// Whether a single operation is certain to hold the engine for long.
 pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
-    // A leader's own operations come in short steps, but a step of an index has a whole document.
+    // Internal operations come in small steps, but an indexing step covers a whole document.
     let is_clients = |op: &OpRef<'_>| match op.command {
         CommandId::InternalExec => true,
         CommandId::InternalIndex => cairn_protocol::database::tenant(op.db).is_some(),
@@ -201,7 +204,7 @@ pub(crate) fn has_long_write(engine: &Engine, entry: &Entry<'_>) -> bool {
     entry.ops().flatten().filter(is_clients).any(|op| engine.least_effort(&op) >= LONG_BYTES)
 }
 
-/// Whether an entry finds room in the pool; else what is wanted for it.
+/// Checks that an entry fits in the pool; otherwise returns its demand.
 pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
     let (store, said) = (engine.store(), u64::from(entry.header().room_kib) << 10);
     let (mut sum, mut spare) = (Demand::of_nodes(said), Spare::AChange);
@@ -216,18 +219,18 @@ pub(crate) fn fit(engine: &Engine, entry: &Entry<'_>) -> Result<(), Demand> {
             }
         }
         sum = required(&estimate, store);
-        // An operation that frees was admitted to the last room of a full disk, and finds no more by waiting.
+        // A freeing operation may use the last reserve of a full disk; waiting would gain it
+        // nothing.
         spare = if store.refuses_to_grow() { needed.min(spare) } else { spare };
     }
     let sum = sum.and(store.demand_of_snapshots());
     if takes(store, &sum, spare) { Ok(()) } else { Err(sum) }
 }
 
-/// The operation that denies those of such numbers in the batch that follows it, in an entry that
-/// begins with the two.
+/// Builds the operation that denies `numbers` of the following batch. The two must start the entry.
 pub(crate) fn denying(numbers: &[u32]) -> Arc<Submission> {
     let submission = Submission::new();
-    // It is the entry's first.
+    // The deny operation itself has index 0.
     let numbers: Vec<u32> = numbers.iter().map(|number| number + 1).collect();
     let spec = CommandId::InternalDeny.spec();
     submission.batch().push_encoded(spec, |out| encode_deny(out, &numbers));
@@ -243,16 +246,16 @@ pub(super) fn leaves(ops: Ops<'_>) -> impl Iterator<Item = OpRef<'_>> {
     })
 }
 
-/// Whether to wait once more.
+/// Limits how often a batch waits for free space.
 #[derive(Debug, Default)]
 pub(crate) struct RoomWait {
     rounds: u32,
-    /// How the pool stood when waiting had brought nothing.
+    /// The pool's usage when waiting last proved futile.
     in_vain: Option<[u64; 4]>,
 }
 
 impl RoomWait {
-    /// Whether it is worth to wait (once more) for a pool that stands like this.
+    /// Whether another wait is worthwhile at this usage.
     pub(crate) fn waits(&mut self, usage: &Usage) -> bool {
         let Usage { used_bytes, live_bytes, dead_bytes, kept_bytes, .. } = *usage;
         let state = [used_bytes, live_bytes, dead_bytes, kept_bytes];
@@ -267,7 +270,7 @@ impl RoomWait {
         false
     }
 
-    /// There was room.
+    /// Resets the state after a batch fit.
     pub(crate) fn renew(&mut self) {
         *self = RoomWait::default();
     }

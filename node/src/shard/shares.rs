@@ -1,4 +1,4 @@
-//! Who may have how much of the medium under `--dir`: the pool, the log, and what lies beside them.
+//! Divides the device under `--dir` among the pool, the log and other files.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -11,27 +11,26 @@ use cairn_store::{limit_within, pool_bytes};
 use super::recovery::{LOG_DIR, pool_path};
 use crate::ops::host::{self, Room};
 
-/// Media smaller than this have a log of short segments.
+/// Devices smaller than this use small log segments.
 const SMALL_BYTES: u64 = 256 << 20;
-/// Segments that a log needs: one is written to while the pool's commits free the other.
+/// Minimum log segments: one is written while checkpoints free the other.
 const SEGMENTS: u64 = 2;
-/// What lies beside pool and log at most: what a process leaves to the next, notes, and what the pool is ahead of its
-/// limit.
+/// Allowance for savepoints, marker files and the pool's growth ahead of its limit.
 const BESIDE_BYTES: u64 = 4 << 20;
 
-/// What there is to share out.
+/// The storage available to a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Shares {
-    /// What the node has of it, and what is free.
+    /// The node's own usage plus the free space.
     pub there_bytes: u64,
     segment_bytes: u64,
 }
 
 impl Shares {
-    /// Those of the medium under `dir`.
+    /// Measures the device under `dir`.
     ///
     /// # Errors
-    /// The system's.
+    /// I/O errors.
     pub fn of(dir: &Path) -> io::Result<Shares> {
         let room = host::room(dir)?;
         Ok(Shares {
@@ -40,12 +39,12 @@ impl Shares {
         })
     }
 
-    /// The largest memory limit whose pool finds room beside the log.
+    /// Returns the largest memory limit whose pool fits beside the log.
     pub fn limit_bytes(&self) -> u64 {
         limit_within(self.there_bytes.saturating_sub(self.beside_bytes()))
     }
 
-    /// What is left for entries that only nodes need which were away, under such a memory limit.
+    /// Returns the space left for retaining entries for lagging members, given this memory limit.
     pub fn log_keep_bytes(&self, limit_bytes: u64) -> u64 {
         self.there_bytes.saturating_sub(pool_bytes(limit_bytes) + self.beside_bytes())
     }
@@ -55,12 +54,12 @@ impl Shares {
     }
 }
 
-/// How long the segments of a new log are there.
+/// Returns the segment size of a new log on this device.
 pub fn segment_bytes(room: Room) -> u64 {
     if room.total_bytes < SMALL_BYTES { SHORT_SEGMENT_BYTES } else { SEGMENT_BYTES }
 }
 
-/// What the node's own files take in `dir`: most of them are of no fixed length, or have holes.
+/// Returns the allocated size of the node's files in `dir`, many of which are sparse.
 fn taken_bytes(dir: &Path) -> u64 {
     let first = pool_path(dir, ShardId::FIRST);
     let prefix = first.file_name().and_then(|name| name.to_str()?.split_once('-'));
@@ -68,11 +67,11 @@ fn taken_bytes(dir: &Path) -> u64 {
     bytes_in(dir, is_pool) + bytes_in(&dir.join(LOG_DIR), |_| true)
 }
 
-/// What files take whose names are `wanted`.
+/// Returns the allocated size of the files that `wanted` selects.
 fn bytes_in(dir: &Path, wanted: impl Fn(&str) -> bool) -> u64 {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let files = files.filter(|file| file.file_name().to_str().is_some_and(&wanted));
-    // What has gone since takes nothing.
+    // Skip files deleted meanwhile.
     files.filter_map(|file| file.metadata().ok()).map(|meta| meta.blocks() * 512).sum()
 }
 

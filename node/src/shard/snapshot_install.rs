@@ -1,4 +1,4 @@
-//! A peer's pool in the place of this node's own.
+//! Installs a received snapshot in place of the local pool.
 
 use cairn_protocol::ids::LogIndex;
 use cairn_store::Imported;
@@ -8,14 +8,12 @@ use super::recovery::boot_id;
 use super::replica::Replica;
 
 impl Replica {
-    /// Puts a pool that has arrived beside this replica's in its place, and has the log forget the
-    /// entries that it holds. Reads and writes find the new one from here on; what is pinned of the
-    /// old one stays until it is let go of. No entry may be being applied: openraft sees to that,
-    /// which calls this where it would apply one.
+    /// Replaces the pool with a received snapshot, and purges the entries that it covers. Existing
+    /// pins keep the old pool. No apply may be in progress, which openraft guarantees.
     ///
     /// # Errors
-    /// A text that says what, where, and what to do. The replica has stopped then: openraft, which has
-    /// taken the pool for installed, goes on with neither.
+    /// A message with the problem, its location and the remedy. The replica is stopped, because
+    /// openraft already considers the snapshot installed.
     pub fn install(&self, imported: Imported) -> Result<(), String> {
         let (term, index) = imported.head().applied();
         match self.has_pulled(index) {
@@ -25,7 +23,7 @@ impl Replica {
         self.begin_behind(LogId::new(term, index)).inspect_err(|error| self.stop_halfway(error))
     }
 
-    /// The same, but the log stays as it is.
+    /// Replaces the pool without changing the log.
     pub(crate) fn put_in_place(&self, imported: Imported) -> Result<(), String> {
         let brought = imported.head().applied();
         let mut options = self.pool_options();
@@ -140,8 +138,7 @@ mod tests {
         replica.resume();
     }
 
-    /// The pool of another node with as many entries as `replica` has, of which `key` is one; arrived
-    /// beside `replica`'s.
+    /// Returns a received snapshot that contains `key` and has as many entries as `replica`.
     fn arrived(replica: &Arc<Replica>, pool: &Path, key: &str) -> Imported {
         let there = tempfile::tempdir().expect("a directory");
         let (peer, mut committer) = open(there.path());
@@ -244,7 +241,7 @@ mod tests {
         (0..5).for_each(|_| set(&replica, "mine", "mine"));
         let imported = arrived(&replica, &pool, "their");
         drop(replica);
-        // A log that ends before what the pool brings.
+        // A log that ends before the snapshot.
         std::fs::remove_dir_all(dir.path().join(LOG_DIR)).expect("the log goes");
         PoolFile::new(&pool).put(imported).expect("renamed");
 
@@ -284,7 +281,7 @@ mod tests {
         let (replica, _committer) = open(dir.path());
         set(&replica, "mine", "mine");
         let imported = arrived(&replica, &pool, "their");
-        // Where the note is to be written, which comes first.
+        // Block the path of the install marker, which is written first.
         std::fs::create_dir(pool_path(dir.path(), ShardId::FIRST).with_extension("pool.brought"))
             .expect("is made");
         let failed = replica.install(imported).expect_err("there is no room for the note");

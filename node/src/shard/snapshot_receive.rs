@@ -1,7 +1,7 @@
-//! Takes in a peer's pool, for a member that was away for longer than the log reaches, or is new.
+//! Receives a snapshot, on a member that is new or behind the start of the leader's log.
 //!
-//! What has come is kept beside this node's own pool, so that an interrupted transfer goes on where it
-//! stopped. Once all of it is here it is checked, and openraft puts it in the place of the own one.
+//! Received chunks are stored beside the pool, so that an interrupted transfer can resume. The
+//! complete snapshot is verified, and openraft then installs it.
 
 use std::sync::Arc;
 
@@ -14,18 +14,18 @@ use cairn_store::{Head, Import, Imported};
 
 use super::replica::Replica;
 use crate::transport::refused;
-/// A peer's pool on its way here.
+/// A snapshot being received.
 pub struct Arriving {
     id: SnapshotId,
     stage: Stage,
 }
 
 enum Stage {
-    /// Its pieces are coming.
+    /// Receiving chunks.
     Coming(Import),
-    /// All have come; it is being checked, and put in the place of the old one.
+    /// Being verified and installed.
     Finishing,
-    /// It has taken the old one's place; the vote afterwards.
+    /// Installed, with the resulting vote.
     Installed(Vote),
 }
 
@@ -34,10 +34,10 @@ fn failed(text: impl Into<String>) -> Refused {
 }
 
 impl Replica {
-    /// Takes a piece of a peer's pool.
+    /// Handles one message of a snapshot transfer.
     ///
     /// # Errors
-    /// It does not fit, or there is no room for it.
+    /// The message does not match the transfer, or there is no space.
     pub(crate) async fn receive(self: Arc<Self>, request: Request) -> Result<Reply, Refused> {
         match request {
             Request::SnapshotBegin(begin) => self.begin_arrival(begin).map(Reply::SnapshotBegin),
@@ -57,11 +57,11 @@ impl Replica {
                 return Err(refused(RefusedCode::Busy, "another pool is being installed"));
             }
             if let Err(error) = self.location().check_replaceable() {
-                // Before all of it has come for nothing: without it this member never catches up.
+                // Stop before a futile transfer: this member could never catch up.
                 self.stop(format!("a peer sends the whole pool: {error}"));
                 return Err(failed(error));
             }
-            // What is left of another one makes room first.
+            // Free the space of an earlier transfer first.
             *arriving = None;
             let import = self.location().arrive(head, &self.pool_options());
             let import = import.map_err(|error| self.refuse_pool(error))?;
@@ -75,7 +75,7 @@ impl Replica {
         Ok(SnapshotProgress { vote: begin.vote, next_chunk, installed: false })
     }
 
-    /// Also says so in the log, though not as often as the leader tries.
+    /// Builds the refusal, and logs it with throttling.
     fn refuse_pool(&self, why: String) -> Refused {
         if self.refused_pool.is_news(self.executor().now(), &why) {
             tracing::warn!("a peer's pool is not taken: {why}");
@@ -95,8 +95,8 @@ impl Replica {
         Ok(SnapshotProgress { vote: piece.vote, next_chunk, installed: false })
     }
 
-    /// Checks and installs what has come. Whoever asks again meanwhile is told that it goes on, and
-    /// afterwards what came of it: an answer may have been lost.
+    /// Verifies and installs the snapshot. Idempotent, since a reply may be lost: a repeated
+    /// request reports the progress or the result.
     async fn end_arrival(self: Arc<Self>, end: SnapshotEnd) -> Result<SnapshotProgress, Refused> {
         let SnapshotEnd { id, vote, chunks } = end;
         let import = {
@@ -120,8 +120,8 @@ impl Replica {
         Ok(SnapshotProgress { vote, next_chunk: chunks, installed: true })
     }
 
-    /// Gives back the room of a peer's pool that is not needed any more, for the log has brought all
-    /// that is in it. What came before this start nobody asks for either once `is_settled`.
+    /// Discards a partial snapshot that the log has overtaken. With `is_settled`, also discards one
+    /// left from before this start.
     pub fn forget_arrival(&self, is_settled: bool) {
         if self.stuck().is_some() {
             // The file may be that of a pool which the replica fetches by itself.
@@ -150,7 +150,7 @@ impl Replica {
     }
 }
 
-/// The installing of a pool that has come. However it ends, it does not leave the next one waiting.
+/// A guard for an installation, which unblocks the next transfer however it ends.
 struct Finishing<'a> {
     group: &'a Arc<Replica>,
     installed: Option<Arriving>,

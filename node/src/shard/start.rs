@@ -1,5 +1,5 @@
-//! From what recovery found to a replica that serves. Alone it leads, its log says what the memory
-//! limit is, and a pool that was created now holds an entry of that log.
+//! Starts a replica from recovered state. A standalone node also takes leadership, logs its memory
+//! limit, and checkpoints that entry into a new pool.
 
 use std::future::Future;
 use std::pin::pin;
@@ -19,14 +19,14 @@ use crate::ops::metrics::Shard as Stats;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::GroupError;
 
-/// A replica, its pool's committer, and what was found.
+/// A replica, its pool's checkpointer and the recovery summary.
 pub type Started = (Arc<Replica>, Committer, Found);
 
-/// Starts this node's replica of a shard, whose pool may take `capacity_bytes` and whose openraft `executor` runs.
-/// `standing`, `stats` and `on_stop` are [`Replica::start`]'s.
+/// Starts a replica with the memory limit `capacity_bytes`, running openraft on `executor`. See
+/// [`Replica::start`] for `config`, `stats` and `on_stop`.
 ///
 /// # Errors
-/// A text that says what, where, and what to do.
+/// A message with the problem, its location and the remedy.
 pub fn start(
     recovery: Recovery,
     executor: Arc<Executor>,
@@ -50,15 +50,15 @@ pub fn start(
     }
     let replica = Replica::start(parts, config, stats, on_stop)?;
     if !committer.is_begun() {
-        // Nobody has heard of this node yet, so nothing has been applied.
+        // No peer knows of this node yet, so nothing has been applied.
         replica.hold_applies(true);
     }
     if replica.is_alone() && replica.read().store().limit_bytes() != capacity_bytes {
         propose_limit(&replica, capacity_bytes)?;
-        // A pool that was created now holds an entry of its log from here on, so that the one is
-        // never taken for complete without the other.
+        // Checkpoint an entry into a new pool, so that recovery detects the loss of either pool or
+        // log.
         if let Some(sealed) = replica.seal() {
-            // No pool is ahead of its log.
+            // The pool must never be ahead of the log.
             let durable = replica.log().wait_durable(shard, sealed.applied().1);
             durable.map_err(|error| error.to_string())?;
             let published = committer.commit(sealed).map_err(|error| error.to_string())?;
@@ -69,8 +69,8 @@ pub fn start(
     Ok((replica, committer, found))
 }
 
-/// Why a member does not start on what may only be read, and what to do: it would neither follow nor
-/// vote, and what it answered would grow old, while the others have it all.
+/// Returns the error for a member with read-only data. It could neither follow nor vote, and would
+/// serve stale reads although its peers have all data.
 fn leave_to_the_others(reason: &str) -> String {
     format!(
         "{reason}. On a lone node, that is: a member of a cluster would answer what has grown old, so \
@@ -80,8 +80,7 @@ fn leave_to_the_others(reason: &str) -> String {
     )
 }
 
-/// Has the log say what the operator's memory limit is from here on: it decides what writes are
-/// admitted, and so what a replay makes of them.
+/// Logs the configured memory limit. It decides which writes are admitted, so replay depends on it.
 pub(crate) fn propose_limit(replica: &Arc<Replica>, capacity_bytes: u64) -> Result<(), String> {
     let submission = Submission::new();
     let spec = CommandId::InternalMemory.spec();

@@ -1,5 +1,5 @@
-//! The note beside a pool that names the operation at which its replica is stuck. `cairn repair` shows it, and
-//! writes into it that an operator gives the operation up.
+//! The file beside a pool that records the operation at which its replica is stuck. `cairn repair`
+//! displays it, and records in it that the operator abandons the operation.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ const GIVEN_UP: &str = "given up";
 pub struct StuckNote {
     /// The operation that it cannot apply.
     pub at: Position,
-    /// Why not, in one line.
+    /// The error, on one line.
     pub reason: String,
     /// An operator accepts that the operation is lost.
     pub is_given_up: bool,
@@ -24,7 +24,7 @@ impl StuckNote {
         StuckNote { at, reason: reason.to_string().replace(['\n', '\r'], " "), is_given_up: false }
     }
 
-    /// Reads its text back.
+    /// Parses the file's contents.
     pub(crate) fn parse(text: &str) -> Option<StuckNote> {
         let mut lines = text.lines();
         let (entry, op) = lines.next()?.split_once(' ')?;

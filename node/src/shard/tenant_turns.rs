@@ -1,7 +1,8 @@
-//! Tenants take turns. Each has a line of its own before a shard, and only some two milliseconds of its work are let in
-//! at a time. So the shard's queue stays short, however many connections a tenant has.
+//! Fair scheduling of tenants. Each has its own queue in front of a shard, from which about 2 ms of
+//! work is admitted at a time. The shard's queue thus stays short however many connections a tenant
+//! has.
 //!
-//! Long reads have threads of their own. These serve all shards, so the process has one line for each tenant's.
+//! Slow reads run on threads shared by all shards, so they have one process-wide queue per tenant.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,50 +17,50 @@ use super::batch::{Outcome, Submission};
 use super::replica::Replica;
 use crate::raft::runtime::Instant;
 
-/// The work of one tenant that may be under way, ...
+/// Maximum work in flight per tenant.
 const SHARE_US: u32 = 2048;
-/// ... and the least that an operation and a trial count as.
+/// Minimum cost of an operation, and of a speculative execution.
 const OPERATION_US: u32 = 4;
 const TRIAL_US: u32 = 128;
-/// A tenant whose batch took so long rests before its next one, if that waits already: as long, or as its rate of
-/// processor time demands. Its connections cannot see to that, since they may all begin at once.
+/// After a batch this slow, the tenant's next queued batch is delayed: by the same time, or as its
+/// CPU quota requires. Its connections cannot enforce that, since they may all start at once.
 const LONG: Duration = Duration::from_millis(10);
 const REST_MAX: Duration = Duration::from_secs(1);
 
 static LONG_READS: Turns = Turns(Mutex::new(Lines { all: BTreeMap::new(), swept_len: 0 }));
 
-/// The lines of all tenants.
+/// The queues of all tenants.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<Lines>);
 
 #[derive(Default)]
 struct Lines {
     all: BTreeMap<u64, Arc<Line>>,
-    /// How many were left when empty ones were last dropped.
+    /// Number of queues left after the last sweep of idle ones.
     swept_len: usize,
 }
 
 struct Line {
-    /// Held by the first in line, which thus goes by the time of the batches just before it.
+    /// Held by the head of the queue, so that its cost estimate uses the latest batches.
     front: tokio::sync::Mutex<()>,
     share: Arc<Semaphore>,
-    /// The microseconds of the last batch, and until when the tenant rests.
+    /// The last batch's duration in microseconds, and the end of the tenant's backoff.
     last: Mutex<(u32, Option<Instant>)>,
 }
 
-/// A tenant's turn, until it is dropped.
+/// A tenant's permit to run, released on drop.
 pub struct Turn {
     line: Arc<Line>,
     _share: Option<OwnedSemaphorePermit>,
-    /// It stood behind other batches of its tenant.
+    /// It waited behind other batches of its tenant.
     has_waited: bool,
-    /// The rest after a long batch is so many times its time.
+    /// The backoff after a slow batch, as a multiple of its duration.
     rest_times: u32,
 }
 
 impl Turns {
-    /// Takes note of a tenant's trial. After a long one its batches in `queued` that may be long too go back into its
-    /// line: they were let in as short ones.
+    /// Records a tenant's speculative execution. After a slow one, its potentially slow batches in
+    /// `queued` return to its own queue, since they were admitted as cheap.
     pub(crate) fn note_trial(
         &self,
         tenant: u64,
@@ -145,7 +146,7 @@ impl Turn {
         let rests_until = line.last.lock().1.take();
         match rests_until.map(|until| (until, executor.now())) {
             Some((until, now)) if until > now => executor.rest(until - now).await,
-            // The thread looks for the requests of other clients first.
+            // Let the thread poll other clients first.
             _ if waits => tokio::task::yield_now().await,
             _ => {}
         }
@@ -158,7 +159,8 @@ impl Turn {
         }
     }
 
-    /// Ends the turn of a batch that is done. True if it was sent back instead, and needs another turn.
+    /// Releases the permit of a finished batch. Returns true if the batch was requeued and needs a
+    /// new one.
     pub(crate) fn end(self, replica: &Replica, submission: &Submission) -> bool {
         if submission.batch().take_sent_back() {
             return true;

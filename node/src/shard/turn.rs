@@ -1,5 +1,5 @@
-//! The connections of a thread hand in together what they have to write in one turn of its loop. It becomes
-//! one entry: an entry costs more than most of the writes in it.
+//! Group commit: the writes of a thread's connections in one event loop turn become one entry,
+//! because an entry costs more than most writes in it.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::replica::Replica;
 struct Turn(Mutex<Vec<Submitted>>);
 
 struct Submitted {
-    /// Where the replica lies that it is for.
+    /// The target replica's address, used as its identity.
     to: usize,
     submission: Arc<Submission>,
 }
@@ -24,7 +24,7 @@ thread_local! {
     static TURN: Arc<Turn> = Arc::default();
 }
 
-/// Ends the turn for one replica when it is dropped: also where a client has gone meanwhile.
+/// Submits the turn's batches for one replica on drop, even if the client has disconnected.
 struct End<'a> {
     turn: Arc<Turn>,
     replica: &'a Arc<Replica>,
@@ -39,7 +39,7 @@ impl Drop for End<'_> {
 }
 
 impl Submission {
-    /// Has the batch executed. The tasks of this thread that are ready submit theirs first.
+    /// Executes the batch, after letting this thread's other ready tasks add theirs.
     pub async fn execute(self: &Arc<Self>, replica: &Arc<Replica>) {
         self.start();
         let end = End { turn: TURN.with(Arc::clone), replica };
@@ -55,8 +55,8 @@ fn place(replica: &Arc<Replica>) -> usize {
     Arc::as_ptr(replica) as usize
 }
 
-/// Lets the tasks of this thread go first that are ready now. (Tokio's `yield_now` would look for more of
-/// them, by a system call.)
+/// Yields to the tasks that are already ready. (Tokio's `yield_now` would also poll for I/O, which
+/// costs a system call.)
 pub(crate) async fn let_others_go_first() {
     let mut has_yielded = false;
     poll_fn(|cx| {

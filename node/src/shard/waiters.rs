@@ -1,24 +1,23 @@
-//! Clients that wait for keys, first come first served.
+//! Blocked clients, served in FIFO order.
 //!
-//! What a client waits for is an operation that finds something; what has it tried is a change of a key.
-//! The operation is tried at once, in its turn in the log. If it finds nothing the client stands in line
-//! from that place in the log on; a leader that finds nothing on trial spares the entry. Behind a write
-//! that may bring something the operations of those who stand first are put into the same entry
-//! ([`Waiters::feed`]): the write and the hand-over are agreed on together, and nobody comes in between.
-//! What no row of the command table foretells shows when the entry has been applied
-//! ([`Waiters::note_changed`]); then the next entry begins with what is tried for it
-//! ([`Waiters::follow_up`]).
+//! A blocked client has an operation that is retried when one of its keys changes. The first
+//! attempt goes through the log. If it finds nothing, the client is queued from that log position
+//! on; a leader that finds nothing speculatively skips the entry. After a write that may add an
+//! element, the operations of the first queued clients go into the same entry ([`Waiters::feed`]),
+//! so that write and delivery commit atomically. Changes that the command table cannot predict are
+//! detected after apply ([`Waiters::note_changed`]), and the next entry starts with their
+//! deliveries ([`Waiters::follow_up`]).
 //!
-//! Only the shard's leader has clients in line, its own and those of all other nodes. In a cluster the log
-//! names for whom an operation is tried, and every replica keeps what it finds until the client's node has it
-//! ([`deliveries`]). So it is never in doubt who got what, whichever node dies, and a client's node needs no
+//! Only the leader has wait queues, for the clients of all nodes. In a cluster the log records each
+//! attempt's client, and every replica keeps the result until that client's node has it
+//! ([`undelivered`]). So deliveries survive any node's failure, and the client's node needs no
 //! replica of the shard.
 //!
-//! Who waits for entries of streams takes none away: an entry is for all who read, and for the first of
-//! each group. What `$` means to a client is settled where the log has its operation tried for the first
-//! time: its node is told, and a client that lines up anew misses nothing.
+//! Stream readers consume nothing: a new entry goes to all plain readers and to the first of each
+//! group. `$` is resolved at the first attempt and reported to the client's node, so a requeued
+//! client misses nothing.
 //!
-//! Lock order: engine, a submission's batch, the line, a waiter.
+//! Lock order: engine, a submission's batch, the wait queue, a waiter.
 
 pub mod gifts;
 pub mod hand_over;
@@ -58,34 +57,32 @@ use super::batch::{Batch, Outcome, Submission};
 use crate::raft::runtime::Instant;
 use crate::shard::waiters::undelivered::Deliveries;
 
-/// Above the number of a client's connection, and of a wait, stands which of its node's lives it belongs
-/// to.
+/// Position of the node's incarnation in session and wait ids.
 pub const LIFE_SHIFT: u32 = 32;
 
-/// Clients for which something is tried at once though nobody knows how much there is.
+/// Clients tried at once when the number of available elements is unknown.
 const AT_ONCE: usize = 64;
 
-/// All who wait for keys of one shard.
+/// All blocked clients of one shard.
 #[derive(Debug)]
 pub struct Waiters {
-    /// How many there are, those included for whom it is tried for the first time: everybody else looks
-    /// here and no further.
+    /// Number of blocked clients, including first attempts. The fast path checks only this.
     count: AtomicUsize,
-    /// Keys have changed, and hold something for somebody.
+    /// Some changed keys can serve blocked clients.
     has_news: AtomicBool,
     /// This node.
     pub node: NodeId,
-    /// Several nodes share the log, which therefore says for whom something is tried.
+    /// The log is replicated, so each attempt records its client.
     is_shared: AtomicBool,
-    /// The last entry that has been applied here: this node's clients know what it has found for them.
+    /// The last applied entry, whose deliveries local clients have received.
     told: AtomicU64,
-    /// Told of changed keys.
+    /// Tracks changed keys.
     watches: Arc<Watches>,
     line: Mutex<Line>,
     deliveries: Mutex<Deliveries>,
-    /// The entry that is being applied has found something for somebody, which cannot be told yet.
+    /// The entry being applied has deliveries that cannot be reported yet.
     has_found: AtomicBool,
-    /// Rings for nodes that ask what was found: when there is more, and when another leads.
+    /// Wakes long polls on new deliveries and on a leader change.
     news: Notify,
 }
 
@@ -93,28 +90,28 @@ pub struct Waiters {
 struct Line {
     /// The term of the last entry that has been applied.
     term: Term,
-    /// The last number that was given.
+    /// The last queue position assigned.
     last: Number,
     queues: Queues,
     waiters: BTreeMap<Number, Arc<Waiter>>,
-    /// The same by who they are, and those for whom it is tried for the first time.
+    /// All clients by id, including those in their first attempt.
     clients: BTreeMap<Addressee, Arc<Waiter>>,
-    /// Those who read streams, by key.
+    /// Stream readers, by key.
     readers: BTreeSet<(KeyId, Number)>,
-    /// Keys that hold something for somebody.
+    /// Keys that can serve blocked clients.
     news: Vec<KeyId>,
-    /// Nodes whose clients stand in line here.
+    /// Other nodes with clients queued here.
     nodes: BTreeMap<NodeId, Node>,
-    /// The last list of such clients that was begun.
+    /// The last id assigned to such a node's queue.
     lists: u64,
-    /// Waits that ended here before they were heard of, in that order: a request may be late.
+    /// Waits withdrawn before their request arrived, oldest first.
     ended: VecDeque<Addressee>,
     /// Tasks to wake when the engine's lock is not held any more.
     woken: Vec<Waker>,
     rations: Rations,
 }
 
-/// Another node, some of whose clients stand in line here.
+/// Another node with clients queued here.
 #[derive(Debug)]
 struct Node {
     life: u64,
@@ -122,35 +119,35 @@ struct Node {
     heard: Instant,
 }
 
-/// So many waits that ended before they were heard of are remembered.
+/// Maximum number of early withdrawals remembered.
 const ENDED_MAX: usize = 10_000;
 
-/// Somebody who waits.
+/// A blocked client.
 #[derive(Debug)]
 pub struct Waiter {
     who: Addressee,
     tenant: Option<u64>,
-    /// What is tried, for all its keys.
+    /// The encoded operation to attempt, with all its keys.
     op: Vec<u8>,
-    /// The same with ids in the place of each `$`, once the log has tried it.
+    /// The operation with each `$` resolved, after the first attempt.
     settled_op: OnceLock<Vec<u8>>,
     proto: Proto,
-    /// Its node is of a build that reads from its own replica what was found.
+    /// Its node runs an older build, which reads deliveries from its own replica.
     reads_log: bool,
-    /// When it finds something that others were delivered, as far as that is known; 0 where it is to be asked.
+    /// When a pending stream entry becomes claimable for it; 0 if not computed.
     claim_ms: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Its place in line.
+    /// Its queue position.
     number: Option<Number>,
-    /// Of which term that line is.
+    /// The term in which it was queued.
     term: Term,
-    /// It is on its way through the log that something is tried.
+    /// An attempt is in flight.
     is_tried: bool,
-    /// It wants to wait no longer.
+    /// The client has cancelled.
     leaves: bool,
     end: Option<WaitEnd>,
     waker: Option<Waker>,
@@ -159,49 +156,48 @@ struct State {
 /// How a wait ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitEnd {
-    /// Something was found for it.
+    /// It was served.
     Found(Found),
-    /// It wanted to wait no longer, and nothing had come.
+    /// It cancelled before being served.
     Left,
-    /// This node does not lead any more, and had nothing agreed on for it.
+    /// This node lost leadership without committing a delivery.
     Dismissed,
-    /// The same, but something is on its way through the log that may have found something for it: who leads
-    /// next knows.
+    /// This node lost leadership with an attempt in flight. The next leader knows the outcome.
     Doubted,
     /// The shard has stopped, for this reason.
     Failed(String),
 }
 
 impl Waiter {
-    /// Who it is.
+    /// Returns the client's id.
     pub fn who(&self) -> Addressee {
         self.who
     }
 
-    /// What is tried for it, encoded.
+    /// Returns the encoded operation to attempt.
     pub fn op(&self) -> &[u8] {
         self.settled_op.get().unwrap_or(&self.op)
     }
 
-    /// Its operation has been tried and has found nothing: from here on `$` means what it does now.
+    /// Resolves each `$` to the current last id, after an attempt found nothing.
     pub fn settle_ids(&self, engine: &Engine, now_ms: u64) {
         if let Some(op) = engine.with_last_ids(&self.tried(), now_ms) {
-            // The first time counts.
+            // The first resolution wins.
             let _ = self.settled_op.set(op);
         }
     }
 
-    /// What it speaks.
+    /// Returns the client's RESP version.
     pub fn proto(&self) -> Proto {
         self.proto
     }
 
-    /// The same with ids in the place of each `$`, if it had any.
+    /// Returns the operation with each `$` resolved, if it had any.
     pub fn settled_op(&self) -> Option<&Vec<u8>> {
         self.settled_op.get()
     }
 
-    /// Of which term the line is in which it stands.
+    /// Returns the term in which it was queued.
     pub fn term(&self) -> Term {
         self.state.lock().term
     }
@@ -216,7 +212,7 @@ impl Waiter {
         std::future::poll_fn(|cx| self.poll_end(cx)).await
     }
 
-    /// The same, or until its client `leaves`: None then. Who changes that has this polled.
+    /// Waits for the end, or returns `None` once `leaves` is set. The setter must poll this future.
     pub async fn end_or_leave(&self, leaves: &AtomicBool) -> Option<WaitEnd> {
         std::future::poll_fn(|cx| match self.poll_end(cx) {
             Poll::Pending if leaves.load(Ordering::Relaxed) => Poll::Ready(None),
@@ -242,7 +238,7 @@ impl Waiter {
         self.state.lock().end.take()
     }
 
-    /// Whether it claims what others were delivered, and finds some.
+    /// Whether it uses CLAIM and a pending entry has become claimable.
     fn has_due_claim(&self, engine: &Engine, now_ms: u64) -> bool {
         let mut claim_ms = self.claim_ms.load(Ordering::Relaxed);
         if claim_ms == 0 {
@@ -269,7 +265,7 @@ impl Waiter {
 }
 
 impl Line {
-    /// Has a client stand behind all others.
+    /// Appends a client to the queues of its keys.
     fn place(&mut self, waiter: &Arc<Waiter>, state: &mut State, engine: &Engine) {
         self.last += 1;
         (state.number, state.term) = (Some(self.last), self.term);
@@ -294,8 +290,8 @@ impl Line {
         }
     }
 
-    /// Calls the first who waits for a key and for what has come to it. `groups` are those for which
-    /// somebody was called already, by key.
+    /// Selects the first client that a ready key can serve. `groups` holds the consumer groups
+    /// already served, by key.
     fn call(&mut self, gift: &Gift, groups: &mut Groups) -> Option<Arc<Waiter>> {
         let Line { queues, waiters, .. } = self;
         let may_be = |waiter: &Arc<Waiter>| {
@@ -310,18 +306,18 @@ impl Line {
         Some(waiter)
     }
 
-    /// What a key holds for those who wait for it; None if that is nothing.
+    /// Returns what a key can supply to its blocked clients, if anything.
     fn found(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
         let waiting = self.queues.waiting(place).filter_map(|number| self.waiters.get(&number));
         let mut held = None;
         for waiter in waiting {
             let tried = waiter.tried();
             if engine.lacks(tried.command.spec(), place.0, tried.argv()) {
-                // Another shard has its keys by now: it is told so, and waits there.
+                // The keys have migrated. An attempt tells the client to wait at the other shard.
                 return Some(Gift::new(place, AT_ONCE, ValueType::Any));
             }
             if reads_streams(tried.command) {
-                // Of those who read for a group also one that is gone.
+                // For group readers this includes a deleted stream.
                 if engine.finds_entries(&tried, now_ms) {
                     return Some(Gift::new(place, AT_ONCE, ValueType::Stream));
                 }
@@ -347,8 +343,8 @@ impl Line {
         None
     }
 
-    /// What a key that is not there is to those who read it: whoever does so for a group is told. Many may wait
-    /// for something else there, and are not asked.
+    /// Handles a missing key, which unblocks its group readers. Skips the key's other clients,
+    /// which may be many.
     fn found_by_readers(&self, engine: &Engine, place: KeyId, now_ms: u64) -> Option<Gift> {
         let readers = self.readers.range((place, Number::MIN)..=(place, Number::MAX));
         let mut readers = readers.filter_map(|(_, number)| self.waiters.get(number));
@@ -356,8 +352,8 @@ impl Line {
         is_news.then_some(Gift::new(place, AT_ONCE, ValueType::Stream))
     }
 
-    /// Has what `gifts` may bring tried for those who stand first, behind `behind` steps of a batch; what
-    /// that brings to other keys comes next.
+    /// Builds delivery attempts for the first clients of each ready key, placed after `behind`
+    /// steps of a batch. Keys that these attempts make ready are handled next.
     fn give(
         &mut self,
         line: &Arc<Waiters>,
@@ -405,8 +401,9 @@ impl Line {
     }
 }
 
-/// Which of `gifts` a client takes from, if it is for one of the keys that the client names before the key that it
-/// was called for. That key keeps its element for the next in line then. A reader of streams gets the entries of all.
+/// Returns the index of an earlier-listed ready key that the client will take from instead. The key
+/// it was selected for then keeps its element for the next client. Stream readers read all their
+/// keys.
 fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[Gift]) -> Option<usize> {
     let tried = waiter.tried();
     let serves = |gift: &Gift| gift.count > 0 && gift.may_serve(&tried);
@@ -414,12 +411,12 @@ fn taken_instead(waiter: &Waiter, before: &[(KeyId, usize)], gifts: &[Gift]) -> 
     before.find_map(|(place, _)| gifts.iter().position(|gift| gift.place == *place && serves(gift)))
 }
 
-/// Groups of streams, by the stream's key and the group's name.
+/// Consumer groups, by stream key and group name.
 type Groups = BTreeSet<(KeyId, Vec<u8>)>;
 
 /// The group that an operation reads for.
 fn group_of<'a>(op: &OpRef<'a>) -> Option<&'a [u8]> {
-    // XREADGROUP GROUP group consumer: options may stand before that.
+    // XREADGROUP GROUP group consumer: options may come first.
     let argv = op.argv();
     let is_group = |at: &usize| argv[*at].eq_ignore_ascii_case(b"GROUP");
     let at = (1..argv.len()).find(is_group).filter(|_| op.command == CommandId::XReadGroup)?;
@@ -441,7 +438,8 @@ fn length(engine: &Engine, db: Db, name: &[u8], ty: Type, now_ms: u64) -> u64 {
 }
 
 impl Waiters {
-    /// Nobody yet. `watches` are those of the shard's engine, which has applied this entry of this `term`.
+    /// Creates an empty set. `watches` belongs to the shard's engine, which is at `term` and
+    /// `applied`.
     pub fn new(node: NodeId, watches: Arc<Watches>, (term, applied): (Term, LogIndex)) -> Waiters {
         Waiters {
             count: AtomicUsize::new(0),
@@ -457,23 +455,23 @@ impl Waiters {
         }
     }
 
-    /// Several nodes share the log.
+    /// Marks the log as replicated.
     pub fn share(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
     }
 
-    /// Whether several nodes share the log.
+    /// Whether the log is replicated.
     pub fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Relaxed)
     }
 
-    /// Whether nobody waits.
+    /// Whether no client is blocked.
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.count.load(Ordering::Relaxed) == 0
     }
 
-    /// How many keys are waited for in this line, and how many of them by clients that read for groups.
+    /// Returns the number of awaited keys, and how many of them have group readers.
     pub fn keys(&self) -> [usize; 2] {
         let line = self.line.lock();
         let reads_for_group = |place: KeyId| {
@@ -485,8 +483,8 @@ impl Waiters {
         [line.queues.keys().count(), grouped.count()]
     }
 
-    /// Whether an operation that may wait finds something at once: it is there, and nobody stands in line for it.
-    /// Another may take it before.
+    /// Whether a blocking operation would be served immediately: data exists and no client is
+    /// queued for it. Only a hint.
     pub fn finds_at_once(&self, engine: &Engine, op: &OpRef<'_>, now_ms: u64) -> bool {
         let (db, argv) = (Db(op.db), op.argv());
         let is_there = match reads_streams(op.command) {
@@ -500,18 +498,18 @@ impl Waiters {
         !awaited(op).any(|at| line.queues.is_awaited((db, engine.hash(&argv[at]).hash)))
     }
 
-    /// Whether something is to be tried that nobody has submitted.
+    /// Whether follow-up attempts are pending.
     #[inline]
     pub fn has_news(&self) -> bool {
         self.has_news.load(Ordering::Relaxed)
     }
 
-    /// Somebody comes, for whom the encoded operation `op` is to be tried; until [`Waiters::forget`].
+    /// Registers a client with its encoded operation, until [`Waiters::forget`].
     pub fn add(&self, who: Addressee, op: Vec<u8>, proto: Proto) -> Arc<Waiter> {
         self.add_as(who, op, proto, false)
     }
 
-    /// The same, where its node may be of a build that `reads_log`.
+    /// Like [`Self::add`], with `reads_log` for a client of an older build.
     pub fn add_as(
         &self,
         who: Addressee,
@@ -529,7 +527,7 @@ impl Waiters {
         waiter
     }
 
-    /// Somebody is gone. Should something be tried for it still, it does not stand in line afterwards.
+    /// Unregisters a client. An attempt in flight will not requeue it.
     pub fn forget(&self, waiter: &Arc<Waiter>) {
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
@@ -546,8 +544,8 @@ impl Waiters {
         }
     }
 
-    /// A submission that has a client's operation tried for the first time. Should it find nothing, the
-    /// client stands in line when it has been applied.
+    /// Builds the submission for a client's first attempt. If that finds nothing, the client is
+    /// queued at apply.
     pub fn first(self: &Arc<Self>, waiter: &Arc<Waiter>) -> Arc<Submission> {
         {
             let mut state = waiter.state.lock();
@@ -559,8 +557,8 @@ impl Waiters {
         submission
     }
 
-    /// Puts what is to be tried for those who wait behind the writes of a batch that may bring them
-    /// something. `is_up_to_date`: nothing else is executed between what `engine` holds and the batch.
+    /// Inserts delivery attempts after the batch's writes that may serve blocked clients.
+    /// `is_up_to_date`: the batch is the next thing that `engine` executes.
     pub fn feed(self: &Arc<Self>, engine: &Engine, batch: &mut Batch, is_up_to_date: bool) {
         let (mut line, mut given) = (self.line.lock(), Vec::new());
         if line.waiters.is_empty() || batch.has_hand_overs() {
@@ -575,8 +573,8 @@ impl Waiters {
         batch.set_hand_overs(given);
     }
 
-    /// Whether a write may bring something to somebody who waits. What its client sends next comes behind all
-    /// that follows from that, and so not in the same batch.
+    /// Whether a write may serve a blocked client. The writer's next command must follow all
+    /// resulting deliveries, so it needs a new batch.
     pub fn may_be_served_by(
         &self,
         engine: &Engine,
@@ -594,7 +592,7 @@ impl Waiters {
         !line.waiters.is_empty() && (names_databases || keys_and_flags(spec, argv).any(is_awaited))
     }
 
-    /// Takes note of the keys that an entry has changed, now that it has been applied.
+    /// Checks the keys changed by an applied entry for blocked clients to serve.
     pub fn note_changed(&self, engine: &Engine, now_ms: u64) {
         let changed = self.watches.take_changed();
         if changed.is_empty() {
@@ -606,7 +604,7 @@ impl Waiters {
         }
     }
 
-    /// Takes note of a key that may hold something for those who wait for it.
+    /// Marks a key as ready if it can serve a blocked client.
     fn note_one(&self, line: &mut Line, engine: &Engine, place: KeyId, now_ms: u64) {
         for waiter in line.queues.waiting(place).filter_map(|number| line.waiters.get(&number)) {
             waiter.claim_ms.store(0, Ordering::Relaxed);
@@ -617,8 +615,8 @@ impl Waiters {
         }
     }
 
-    /// Looks for those who may have by now what others were delivered and have not acknowledged: time alone brings it
-    /// to them. True when something is to be tried.
+    /// Checks for clients that time alone unblocks, such as those claiming idle pending entries.
+    /// Returns whether attempts are due.
     pub fn note_due(&self, engine: &Engine, now_ms: u64) -> bool {
         if self.is_idle() {
             return false;
@@ -633,7 +631,7 @@ impl Waiters {
         !line.news.is_empty()
     }
 
-    /// What is to be tried because of keys that have changed otherwise than was foreseen.
+    /// Builds the delivery attempts for keys that became ready unpredictably.
     pub fn follow_up(self: &Arc<Self>, engine: &Engine, now_ms: u64) -> Option<Arc<Submission>> {
         let mut line = self.line.lock();
         self.has_news.store(false, Ordering::Relaxed);
@@ -647,7 +645,7 @@ impl Waiters {
         })
     }
 
-    /// Takes note of what was found for a client. Within the apply of an entry, whose end wakes it
+    /// Records the result of an attempt during apply. The client is woken after the entry
     /// ([`Waiters::wake`]).
     pub fn settle(&self, engine: &Engine, tried: &HandOver, found: Option<Found>) {
         let waiter = &tried.waiter;
@@ -672,7 +670,7 @@ impl Waiters {
                     return line.place(waiter, &mut state, engine);
                 };
                 line.queues.recall(number);
-                // While it was called for one key something may have come to another.
+                // Another of its keys may have become ready during the attempt.
                 for place in line.queues.places(number).to_vec() {
                     self.note_one(&mut line, engine, place, 0);
                 }
@@ -685,22 +683,24 @@ impl Waiters {
         };
         let number = state.number.filter(|_| is_error);
         let places = number.map_or(Vec::new(), |number| line.queues.places(number).to_vec());
-        // The client may have taken from another key than the one that it was called for, which then has not changed.
+        // The client may have taken from a different key, leaving the selected one ready but
+        // unchanged.
         if let Some(place) = state.number.and_then(|number| line.queues.called_for(number)) {
             self.watches.look_again(place);
         }
         self.finish(&mut line, waiter, &mut state, end);
         drop(state);
-        // A client that is answered an error has taken nothing: the next one has its turn.
+        // A client that got an error consumed nothing, so try the next one.
         for place in places {
             self.note_one(&mut line, engine, place, 0);
         }
     }
 
-    /// Queues a client whose first attempt has found nothing on trial in `term`, with nothing in flight. False if the
-    /// attempt has to be logged.
+    /// Queues a client whose speculative first attempt in `term` found nothing, with nothing in
+    /// flight. Returns false if the attempt must be logged.
     ///
-    /// No replica keeps what `$` meant. A node that misses the answer has been told no id, and begins its wait anew.
+    /// No replica keeps the resolved `$`. A node that misses the reply has no id, and restarts its
+    /// wait.
     fn enqueue_unlogged(&self, engine: &Engine, waiter: &Arc<Waiter>, term: Term) -> bool {
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
@@ -713,13 +713,13 @@ impl Waiters {
         true
     }
 
-    /// What was to be tried for a client is not applied here.
+    /// Handles an attempt that will not be applied here.
     pub fn release(&self, tried: &HandOver, outcome: Outcome) {
         let waiter = &tried.waiter;
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
         if !std::mem::take(&mut state.is_tried) {
-            // It was applied before something else of its entry could not be.
+            // It was applied before a later operation of its entry failed.
             return;
         }
         let end = match (outcome, state.number) {
@@ -735,7 +735,7 @@ impl Waiters {
         self.wake();
     }
 
-    /// The shard has stopped, and what was to be tried for a client may have been or not.
+    /// Fails an attempt after the shard has stopped. It may or may not have been executed.
     pub fn fail(&self, tried: &HandOver, why: &str) {
         let mut line = self.line.lock();
         let mut state = tried.waiter.state.lock();
@@ -747,7 +747,7 @@ impl Waiters {
         self.wake();
     }
 
-    /// Ends somebody's wait. Another node's client hears of it there.
+    /// Ends a wait. A remote client learns the result through its own node.
     fn finish(&self, line: &mut Line, waiter: &Arc<Waiter>, state: &mut State, end: WaitEnd) {
         line.take_out(state, &self.watches);
         state.end = Some(end);
@@ -757,13 +757,13 @@ impl Waiters {
         }
     }
 
-    /// Wakes those whose waits have ended.
+    /// Wakes the clients whose waits have ended.
     pub fn wake(&self) {
         let woken = std::mem::take(&mut self.line.lock().woken);
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Somebody wants to wait no longer. Its wait ends at once, unless something is being tried for it.
+    /// Cancels a wait. It ends immediately unless an attempt is in flight.
     pub fn leave(&self, waiter: &Arc<Waiter>) {
         let mut line = self.line.lock();
         let mut state = waiter.state.lock();
@@ -777,8 +777,8 @@ impl Waiters {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// The first entry of a new term has been applied, and with it all that was agreed on before: another leads,
-    /// or the same anew, and those who stand in line are not served any more.
+    /// Dismisses all queued clients, once a new term's first entry and all earlier commits are
+    /// applied.
     pub fn begin_term(&self, term: Term) {
         let mut line = self.line.lock();
         line.term = term;
@@ -786,7 +786,7 @@ impl Waiters {
         self.news.notify_waiters();
     }
 
-    /// The shard has stopped here.
+    /// Ends all waits because the replica has stopped.
     pub fn dismiss(&self, why: &WaitEnd) {
         self.dismiss_all(self.line.lock(), why);
     }
@@ -802,12 +802,12 @@ impl Waiters {
         self.wake();
     }
 
-    /// The client of that name.
+    /// Looks up a client by id.
     pub fn client(&self, who: Addressee) -> Option<Arc<Waiter>> {
         self.line.lock().clients.get(&who).cloned()
     }
 
-    /// Takes note that a wait ends, which has yet to be heard of here if at all.
+    /// Records the withdrawal of a wait whose request has not arrived.
     pub fn end_unheard(&self, who: Addressee) {
         let ended = &mut self.line.lock().ended;
         if ended.len() == ENDED_MAX {
@@ -816,12 +816,12 @@ impl Waiters {
         ended.push_back(who);
     }
 
-    /// Whether a wait has ended before it was heard of.
+    /// Whether a wait was withdrawn before its request arrived.
     pub fn has_ended_unheard(&self, who: Addressee) -> bool {
         self.line.lock().ended.contains(&who)
     }
 
-    /// Has what was found for a client kept for its node, and by this node for nobody of its own.
+    /// Retains a remote client's delivery until its node has it.
     fn keep(&self, waiter: &Waiter, found: &Found) {
         if self.is_shared() && !waiter.reads_log && waiter.who.node != self.node {
             self.deliveries.lock().add(waiter.who, found.clone());
@@ -829,7 +829,7 @@ impl Waiters {
         }
     }
 
-    /// The same of what an operation has found that another leader had tried for a client.
+    /// Retains the result of an attempt that another leader proposed.
     pub fn keep_foreign(
         &self,
         engine: &Engine,
@@ -847,7 +847,7 @@ impl Waiters {
         }
     }
 
-    /// Entry `index` has been applied, with all that it has found; whether that is anything for other nodes.
+    /// Records that entry `index` is applied. Returns whether it has deliveries for other nodes.
     #[inline]
     pub fn note_applied(&self, index: LogIndex) -> bool {
         self.told.store(index.0, Ordering::Relaxed);
@@ -858,29 +858,29 @@ impl Waiters {
         has_found
     }
 
-    /// Has nodes that ask be told what was found, now that its entry counts as applied.
+    /// Wakes the long polls, now that the deliveries' entry counts as applied.
     pub fn tell(&self) {
         self.has_found.store(false, Ordering::Release);
         self.news.notify_waiters();
     }
 
-    /// What entries up to this one have found is not known here: another node's pool has taken their place.
+    /// Marks deliveries up to `index` as unknown, after a snapshot was installed.
     pub fn skip_to(&self, index: LogIndex) {
         *self.deliveries.lock() = Deliveries::behind(index);
     }
 
-    /// What is kept for nodes until they have it.
+    /// Locks the unacknowledged deliveries.
     pub fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
         self.deliveries.lock()
     }
 
-    /// Ends once there is more to be told than when this was called, or another leads.
+    /// Completes at the next delivery or leader change.
     pub fn news(&self) -> Notified<'_> {
         self.news.notified()
     }
 
-    /// What a client's node has received so far, for the other replicas; None where it needs none of them to keep
-    /// anything.
+    /// Returns the acknowledgement of a client's node, for the other replicas; `None` if they need
+    /// retain nothing.
     fn received(&self, waiter: &Waiter) -> Option<Received> {
         let received = || match waiter.who.node == self.node {
             true => Received { upto: LogIndex(self.told.load(Ordering::Relaxed)), below: u64::MAX },
@@ -889,10 +889,9 @@ impl Waiters {
         (!waiter.reads_log).then(received)
     }
 
-    /// Another node says at `now` that its clients wait here, one of which is this: the number of the
-    /// list in which they stand. Those of an earlier life of that node are gone, and so are those of a node that
-    /// was forgotten: None until all can be told that was tried for any of these, and before the first entry of
-    /// `term` has been applied.
+    /// Records contact from the node that owns `wait`, and returns its queue's id. A restarted or
+    /// timed-out node loses its old clients and gets a new queue. Returns `None` until all their
+    /// attempts can be reported, and before the first entry of `term` is applied.
     pub fn hear_from(&self, node: NodeId, wait: u64, term: Term, now: Instant) -> Option<LineId> {
         let (mut line, life) = (self.line.lock(), wait >> LIFE_SHIFT);
         if line.term != term {
@@ -915,13 +914,13 @@ impl Waiters {
         Some(LineId { term, number: list })
     }
 
-    /// What stands for the line of a replica that does not lead: all earlier ones are no more.
+    /// Returns a follower's placeholder queue id, which supersedes those of earlier terms.
     pub fn no_line(&self) -> LineId {
         LineId { term: self.line.lock().term, number: 0 }
     }
 
-    /// Forgets the clients of nodes that have said nothing for so long: they may be gone, and with them
-    /// whatever they would be given.
+    /// Drops the clients of nodes that have been silent for `silence`, since deliveries to them
+    /// could be lost.
     pub fn forget_silent(&self, now: Instant, silence: Duration) {
         if self.is_idle() {
             return;
@@ -938,7 +937,7 @@ impl Waiters {
         let clients = line.clients.range(clients_of(node));
         for waiter in clients.map(|(_, waiter)| Arc::clone(waiter)).collect::<Vec<_>>() {
             let mut state = waiter.state.lock();
-            // Who is being tried for is forgotten when that is known.
+            // A client with an attempt in flight is dropped when that completes.
             state.leaves = true;
             if !state.is_tried {
                 self.finish(line, &waiter, &mut state, WaitEnd::Left);
@@ -947,7 +946,7 @@ impl Waiters {
     }
 }
 
-/// The names of all clients of a node.
+/// Returns the id range of a node's clients.
 fn clients_of(node: NodeId) -> RangeInclusive<Addressee> {
     Addressee { node, wait: 0 }..=Addressee { node, wait: u64::MAX }
 }

@@ -1,5 +1,5 @@
-//! The write lock while an entry is applied: let go of between operations, so that readers wait for
-//! about a millisecond at most, however much the entry holds.
+//! The engine's write lock during apply. It is released between operations, so readers wait at most
+//! about a millisecond, however large the entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -12,18 +12,18 @@ use parking_lot::RwLockWriteGuard;
 use crate::ops::clock;
 use crate::ops::metrics::{Hold, Shard as Stats};
 
-/// After so long others get their turn.
+/// Maximum hold time before yielding to readers.
 const HOLD_NANOS: u64 = 1_000_000;
-/// And after so long between two connections' batches: readers that were let in after each would have
-/// the threads wait for each other all the time.
+/// The hold time before yielding between two batches. Yielding after every batch would make the
+/// threads contend constantly.
 const BATCHES_NANOS: u64 = 100_000;
-/// Operations that are surely short between two looks at the clock.
+/// Cheap operations between two clock reads.
 const SHORT_AT_ONCE: u32 = 16;
-/// Bytes from which an operation is not surely short.
+/// An operation of this size no longer counts as cheap.
 const SHORT_BYTES: usize = 4 << 10;
 
-/// A hold of the write lock that lets go now and then. While it has let go the entry is half
-/// applied: reads are fine then, for each operation is whole, but no epoch may end there.
+/// A write lock that yields periodically. While it is released the entry is partly applied: reads
+/// are safe, since each operation is atomic, but no epoch may be sealed.
 pub(crate) struct WriteGuard<'g> {
     engine: RwLockWriteGuard<'g, Engine>,
     half_applied: &'g AtomicBool,
@@ -31,13 +31,14 @@ pub(crate) struct WriteGuard<'g> {
     /// When the lock was taken.
     since: Instant,
     short: u32,
-    /// Nanoseconds of the holds before this one that [`WriteGuard::lap`] has not told yet.
+    /// Nanoseconds from earlier holds that [`WriteGuard::lap`] has not reported yet.
     before: u64,
     /// When the last lap ended, if that was under this hold.
     lapped: Instant,
     /// Nanoseconds of all laps so far.
     work_nanos: u64,
-    /// Readers have a stand-in. They would see newer data between two operations, and then older ones again.
+    /// Readers use a read snapshot, so the lock must not yield: they would see newer data and then
+    /// older data again.
     pub has_stand_in: bool,
 }
 
@@ -64,12 +65,12 @@ impl<'g> WriteGuard<'g> {
         }
     }
 
-    /// What is locked.
+    /// Returns the locked engine.
     pub fn engine(&mut self) -> &mut Engine {
         &mut self.engine
     }
 
-    /// To be called after each operation: lets go when it has held for long.
+    /// Call after each operation. Yields the lock if it has been held too long.
     #[inline]
     pub fn ran(&mut self, spec: &Spec, bytes: usize) {
         let is_short = bytes < SHORT_BYTES
@@ -85,7 +86,7 @@ impl<'g> WriteGuard<'g> {
         }
     }
 
-    /// Lets whoever waits in between two batches, right after a lap, if the hold has become long.
+    /// Yields between two batches if the hold is long. Call right after a lap.
     pub fn give_way(&mut self) {
         if nanos(self.since, self.lapped) >= BATCHES_NANOS {
             self.pause(self.lapped);
@@ -112,7 +113,7 @@ impl<'g> WriteGuard<'g> {
         lap
     }
 
-    /// Ends the hold, right after a lap; the entry is whole. Returns the nanoseconds of work in it.
+    /// Ends the hold of a fully applied entry, right after a lap. Returns the nanoseconds of work.
     pub fn end(self) -> u64 {
         self.half_applied.store(false, Ordering::Relaxed);
         self.stats.hold(Hold::Write, nanos(self.since, self.lapped));

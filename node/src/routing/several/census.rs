@@ -1,7 +1,8 @@
-//! KEYS and DBSIZE of database 0, which must have each key once, however keys move meanwhile.
+//! KEYS and DBSIZE on database 0, which must count each key exactly once during a migration.
 //!
-//! Each shard answers as of its own moment. Two shards may both answer for a slot that goes from one to the other, or
-//! neither may. So each shard also says which slots it has, and the replies count only if they have each slot once.
+//! Shards answer at different times, so both or neither may cover a migrating slot. Each shard
+//! therefore also reports its slots, and the replies are used only if they cover each slot exactly
+//! once.
 
 use cairn_engine::{are_all, slots_in};
 use cairn_protocol::WireError;
@@ -17,15 +18,15 @@ use super::everywhere::merged;
 use super::{Asker, Outcome, PATIENCE, PAUSE, ShardReply};
 use crate::ops::clock;
 
-/// One shard's reply, and the runs of slots that it is about. An error is about none.
+/// One shard's reply and the slot ranges that it covers; none for an error.
 struct Share {
     reply: Vec<u8>,
     slots: Vec<(u16, u16)>,
 }
 
 impl Asker<'_> {
-    /// Whether a command is answered by [`Asker::take_census`]. Older builds cannot say which slots they have. A client
-    /// that takes old data, or asks for this node's shards, wants no more than these replicas have.
+    /// Whether a command needs [`Asker::take_census`]. Older builds cannot report their slots, and
+    /// stale or node-local reads do not need exact coverage.
     pub(super) fn needs_census(&self, spec: &Spec) -> bool {
         matches!(spec.id, CommandId::Keys | CommandId::DbSize)
             && !self.takes_stale
@@ -33,7 +34,7 @@ impl Asker<'_> {
             && self.shards.first().replica().read_data().store().has_fourth_engine()
     }
 
-    /// Asks all shards of database 0, until their replies have each slot once.
+    /// Queries all shards of database 0 until the replies cover each slot exactly once.
     pub(super) async fn take_census(
         &self,
         spec: &'static Spec,
@@ -57,7 +58,7 @@ impl Asker<'_> {
         Ok(Outcome::Refused(WireError::TryAgain))
     }
 
-    /// None: the shard holds its clients, or its slots have changed while it answered.
+    /// Returns `None` if the shard is blocked, or its slots changed during the request.
     async fn share_of(
         &self,
         way: &Way,

@@ -1,5 +1,5 @@
-//! Changes of indexes. Each shard with keys of a database has all its definitions; [`Redefinition`] says how they come
-//! to agree, and this file carries its messages.
+//! Index definition changes across shards. Every shard with keys of a database holds all its
+//! definitions. [`Redefinition`] is the protocol, and this module carries its messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,17 +16,17 @@ use super::super::router::Lost;
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::clock;
 
-/// For so long the reply to FT.CREATE and FT.ALTER waits for the keys that are there. Libraries search right after it.
+/// How long FT.CREATE and FT.ALTER wait for the backfill, since libraries search right afterwards.
 const INDEXED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Asker<'_> {
-    /// Has all shards of the database change their definitions.
+    /// Applies a definition change on all shards of the database.
     pub(super) async fn define(
         &self,
         spec: &'static Spec,
         argv: Argv<'_>,
     ) -> Result<Outcome, Lost> {
-        // Old news of a shard would have its index made anew.
+        // A stale read could cause a needless index rebuild.
         let asker = Asker { takes_stale: false, ..*self };
         let mut change = Redefinition::new(spec.id, self.db, argv);
         let Some(reply) = asker.carry_out(&mut change).await? else {
@@ -45,7 +45,7 @@ impl Asker<'_> {
         Ok(Outcome::One(reply))
     }
 
-    /// The reply to a change; None if keys were on their way for too long.
+    /// Runs a change and returns its reply, or `None` if a migration blocked it for too long.
     async fn carry_out(&self, change: &mut Redefinition) -> Result<Option<Vec<u8>>, Lost> {
         let mut last_step = clock::now();
         while last_step.elapsed() < PATIENCE {
@@ -71,7 +71,7 @@ impl Asker<'_> {
         Ok(None)
     }
 
-    /// Has shards execute orders, all at once; says whether any did.
+    /// Executes `orders` concurrently. Returns whether any was executed.
     async fn tell(
         &self,
         ways: &[Way],
@@ -95,7 +95,7 @@ impl Asker<'_> {
         Ok(has_stepped)
     }
 
-    /// The shards that have keys which are to go elsewhere.
+    /// Returns the source shards of migrations in database 0.
     fn givers(&self) -> BTreeSet<ShardId> {
         let table = self.shards.table();
         let moving = table.map.owned().iter().filter(|owned| owned.shard != owned.before);
@@ -107,7 +107,8 @@ impl Asker<'_> {
         self.ask_all(CommandId::InternalSearch.spec(), &parts).await
     }
 
-    /// Has a read of definitions answered by the first shard that has keys. Those of a shard without any may be old.
+    /// Reads definitions from the first shard that has keys. A shard without keys may have stale
+    /// ones.
     pub(super) async fn look_up(
         &self,
         spec: &'static Spec,

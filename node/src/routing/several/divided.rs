@@ -1,4 +1,4 @@
-//! Commands whose keys lie in several shards: each key goes, with what belongs to it, to the shard that has it.
+//! Multi-key commands across shards: each key goes to its shard together with its arguments.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,12 @@ use super::super::router::Lost;
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::clock;
 
-/// Keys of one part: what a shard deletes or reads at once.
+/// Maximum keys per part.
 const KEYS_AT_ONCE: usize = 4096;
-/// Words of a command whose parts can have names.
+/// Maximum arguments of a command whose parts get dedup ids.
 pub const NAMED_WORDS_MAX: usize = 2048;
 
-/// A key and the arguments behind it that belong to it.
+/// Returns the number of arguments per key, including the key.
 fn words_of_key(spec: &Spec) -> usize {
     match spec.id {
         CommandId::MSet => 2,
@@ -34,7 +34,7 @@ fn words_of_key(spec: &Spec) -> usize {
 }
 
 impl Asker<'_> {
-    /// Has each shard execute the command for the keys that it has.
+    /// Splits the command by shard and merges the replies.
     pub(super) async fn divide(
         &self,
         spec: &'static Spec,
@@ -50,8 +50,9 @@ impl Asker<'_> {
         let mut has_begun = false;
         while !left.is_empty() {
             let table = self.shards.table();
-            // Of several units one may be there, and another not: from then on each is asked for alone. A
-            // repetition must have the same parts wherever the units are by then.
+            // After the first round, split by unit, since only some units may have moved. A
+            // deduplicated command always does, so that a retry has the same parts wherever the
+            // units are.
             let mut parts = self.parts_of(&table, spec, argv, &left, !is_first);
             is_first = false;
             let replies = match self.once {
@@ -61,7 +62,7 @@ impl Asker<'_> {
             has_begun |= replies.iter().any(|it| !it.reply.starts_with(b"-"));
             let is_barred = |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
             if has_begun && replies.iter().any(is_barred) {
-                // That refusal would tell the client that it may send all parts without their name.
+                // That error would tell the client that it may resend all parts without a dedup id.
                 let why = "a shard has no room for the receipt of its part: send the same again";
                 return Ok(Outcome::Refused(Cause::TryAgain.error(why)));
             }
@@ -102,7 +103,8 @@ impl Asker<'_> {
         })
     }
 
-    /// Has each shard execute its parts in one batch, each named by the place of its first key.
+    /// Executes each shard's parts in one batch. A part's dedup id includes the position of its
+    /// first key.
     async fn ask_once(
         &self,
         spec: &'static Spec,
@@ -129,7 +131,7 @@ impl Asker<'_> {
         Ok(each)
     }
 
-    /// Divides keys, each with what stands behind it, among the shards that have them.
+    /// Groups keys and their arguments by shard, or by unit.
     fn parts_of(
         &self,
         table: &Table,
@@ -155,7 +157,7 @@ impl Asker<'_> {
             parts[at].keys.push(key);
         }
         if spec.id == CommandId::JsonMGet {
-            // The path behind the keys is for all of them.
+            // The trailing path applies to all keys.
             parts.iter_mut().for_each(|part| part.words.push(argv[argv.len() - 1].to_vec()));
         }
         parts
@@ -164,7 +166,7 @@ impl Asker<'_> {
     fn note_elsewhere(&self, table: &Table, argv: Argv<'_>, part: &Part) {
         let mut units = part.keys.iter().map(|key| Unit::of(self.db, &argv[*key]));
         let Some(unit) = units.next() else { return };
-        // Of several nobody has said which one is not there.
+        // With several units, it is unknown which one moved.
         if units.all(|other| other == unit) && table.holder(unit) == part.way.shard() {
             table.note_elsewhere(unit, part.way.shard());
         }

@@ -1,4 +1,4 @@
-//! Commands about a whole database, or all of them: every shard that has keys there is asked the same.
+//! Commands on one or all databases, which are broadcast to every shard with keys there.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::spec::Merge;
@@ -17,7 +17,7 @@ use super::{Asker, Outcome, PATIENCE, PAUSE, Part, ShardReply};
 use crate::ops::{clock, entropy};
 use crate::shard::batch::error_code;
 
-/// The slot at which a cursor of database 0 stands.
+/// Returns the slot of a cursor in database 0.
 fn slot_at(cursor: u64) -> Option<Unit> {
     unit_at(cursor).filter(|unit| unit.db() == 0)
 }
@@ -43,7 +43,7 @@ impl Asker<'_> {
         }
     }
 
-    /// Has several shards execute the same command.
+    /// Executes the same command on several shards.
     pub(super) async fn ask_alike(
         &self,
         spec: &'static Spec,
@@ -54,8 +54,8 @@ impl Asker<'_> {
         let words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let mut parts: Vec<Part> = ways.iter().map(|way| Part::of(way, &words)).collect();
         let mut replies = self.ask_all(spec, &parts).await?;
-        // One that is giving keys away is asked again when they have arrived. What has moved meanwhile may have
-        // been passed over: so where all keys are to go, all shards are asked twice.
+        // A shard in a migration cutover is retried afterwards. Keys that moved meanwhile may be
+        // missed, so a flush goes to all shards twice.
         let start = clock::now();
         let is_flush = merge == Merge::Ok && self.shards.table().is_moving;
         let mut is_due = is_flush;
@@ -79,8 +79,8 @@ impl Asker<'_> {
         })
     }
 
-    /// SCAN of database 0: one shard after the other, in the order of their slots. The cursor says at which
-    /// slot it stands, and so at which shard. The list of databases is gone through in the same way.
+    /// SCAN on database 0: visits the shards in slot order. The cursor encodes the slot, and thus
+    /// the shard. Also scans the list of databases.
     async fn scan(&self, spec: &'static Spec, argv: Argv<'_>) -> Result<Outcome, Lost> {
         let mut words: Vec<Vec<u8>> = argv.iter().map(<[u8]>::to_vec).collect();
         let is_list = spec.id == CommandId::DbList;
@@ -104,7 +104,7 @@ impl Asker<'_> {
             let way = table.way(table.holder(unit)).ok_or(Lost)?;
             let answered = self.ask_all(spec, &[Part::of(way, &words)]).await?.into_iter().next();
             let ShardReply { reply, is_elsewhere } = answered.unwrap_or_default();
-            // A shard stops where its slots do, and answers the first that is not its own.
+            // A shard stops at the end of its slots, and returns the cursor of the next one.
             if !is_elsewhere {
                 return Ok(match means_led_here {
                     true => self.with_meant_cursor(&table, reply),
@@ -119,7 +119,7 @@ impl Asker<'_> {
         }
     }
 
-    /// Where a SCAN that has come to `cursor` goes on, if it is about what is meant; None at the end.
+    /// Advances `cursor` to the next slot of a selected shard. Returns `None` at the end.
     fn meant_cursor(&self, table: &Table, cursor: u64) -> Option<u64> {
         let at = slot_at(cursor)?;
         let ways = self.means(CommandId::Scan.spec(), table.ways_of(0).cloned().collect());
@@ -128,7 +128,7 @@ impl Asker<'_> {
         Some(if unit == at { cursor } else { cursor_at(u64::from(unit.get()), 0) })
     }
 
-    /// A reply to SCAN whose cursor leaves out what is not meant.
+    /// Rewrites a SCAN reply's cursor to skip unselected shards.
     fn with_meant_cursor(&self, table: &Table, reply: Vec<u8>) -> Outcome {
         let page = elements(&reply).filter(|(count, _)| *count == 2);
         let Some((page, end)) = page.and_then(|(_, page)| Some((page, reply_end(page)?))) else {
@@ -140,7 +140,7 @@ impl Asker<'_> {
         Outcome::Page(next, page[end..].to_vec())
     }
 
-    /// RANDOMKEY of database 0: of a shard drawn by how many keys each has.
+    /// RANDOMKEY on database 0: picks a shard weighted by its key count.
     async fn draw(&self, spec: &'static Spec, argv: Argv<'_>) -> Result<Outcome, Lost> {
         let ways = self.means(spec, self.shards.table().ways_of(0).cloned().collect());
         let sized = ways.iter().map(|way| Part::of(way, &[b"DBSIZE".to_vec()])).collect();
@@ -164,7 +164,7 @@ impl Asker<'_> {
         Ok(reply.map_or(Outcome::Refused(WireError::TryAgain), Outcome::One))
     }
 
-    /// Asks again and again while one of the shards holds its clients; None when that takes too long.
+    /// Retries while any shard is blocked. Returns `None` on timeout.
     async fn ask_until_here(
         &self,
         spec: &'static Spec,
@@ -182,13 +182,13 @@ impl Asker<'_> {
     }
 }
 
-/// The reply of a shard that could not execute a write, which fails it whatever the others did. `ERR` is not one: it
-/// says that a shard has, or lacks, a library already.
+/// Returns the reply of a shard that could not execute a write, which fails the whole command.
+/// `ERR` does not count: it means that a shard already has, or lacks, a library.
 fn not_executed(replies: &[Vec<u8>]) -> Option<&Vec<u8>> {
     replies.iter().find(|reply| error_code(reply).is_some_and(|code| code != "ERR"))
 }
 
-/// Merges the replies to the same question into one outcome.
+/// Merges the shards' replies to one command.
 pub(super) fn merged(merge: Merge, replies: Vec<Vec<u8>>) -> Outcome {
     let is_error = |reply: &&Vec<u8>| reply.starts_with(b"-");
     if merge == Merge::First {

@@ -1,10 +1,10 @@
-//! Commands of several shards: each shard gets its part, all at the same time, and what they say becomes one
-//! [`Outcome`].
+//! Multi-shard commands: scatters the parts to their shards concurrently and gathers the replies
+//! into one [`Outcome`].
 //!
-//! Whoever asks is an [`Asker`]: a client's connection, or any other part of the node that needs an answer of all
-//! shards. [`divided`] has the commands whose keys lie in several shards, [`everywhere`] those that concern a whole
-//! database, [`census`] those that count its keys, [`search`] and [`definitions`] those about indexes,
-//! [`snapshots`] what is known of snapshots, [`names`] the numbers of names.
+//! The entry point is [`Asker`], used by connections and by the node itself. [`divided`] handles
+//! multi-key commands, [`everywhere`] whole-database commands, [`census`] KEYS and DBSIZE,
+//! [`search`] and [`definitions`] indexes, [`snapshots`] snapshot listings, and [`names`] database
+//! names.
 
 mod census;
 mod definitions;
@@ -36,54 +36,55 @@ use super::{Shards, Way};
 use crate::ops::metrics::Shard as Stats;
 use crate::shard::batch::{Batch, Submission};
 
-/// Between two questions to shards neither of which has a key: it is on its way from one to the other.
+/// Retry delay while a migrating key has no owner.
 pub const PAUSE: Duration = Duration::from_millis(1);
-/// Nothing is on its way for so long.
+/// Longer than any migration cutover.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// For whom several shards are asked, and how.
+/// The context of a multi-shard request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a> {
     /// The shards.
     pub shards: &'a Shards,
-    /// Where the work is counted.
+    /// The calling thread's counters.
     pub stats: &'a Stats,
-    /// By which number other nodes know the client.
+    /// The client's session id.
     pub session: u64,
-    /// The database that it has chosen.
+    /// The selected database.
     pub db: u64,
-    /// The protocol in which it is answered.
+    /// The client's RESP version.
     pub proto: Proto,
     /// Whether its reads count as uses of their keys.
     pub touch: Touch,
-    /// This node's own data will do, however old they are.
+    /// Stale reads from local replicas are allowed.
     pub takes_stale: bool,
-    /// Only the shards that this node leads are meant, as clients of Redis Cluster ask each master for what it has.
+    /// Restricts the command to shards led here, since Redis Cluster clients query each master
+    /// separately.
     pub means_led_here: bool,
-    /// The name that the client has given its command.
+    /// The client's dedup id.
     pub once: Option<Once>,
 }
 
-/// The part of a command that one shard is asked.
+/// One shard's part of a command.
 struct Part {
     way: Way,
     words: Vec<Vec<u8>>,
-    /// The places of its keys among the arguments of the whole.
+    /// The positions of its keys in the original command.
     keys: Vec<usize>,
 }
 
 impl Part {
-    /// The same words for whichever shard.
+    /// Creates a part with these arguments and no keys.
     fn of(way: &Way, words: &[Vec<u8>]) -> Part {
         Part { way: way.clone(), words: words.to_vec(), keys: Vec::new() }
     }
 }
 
 impl Asker<'_> {
-    /// Has all shards that a command concerns execute their parts of it.
+    /// Executes a command on all shards that it involves.
     ///
     /// # Errors
-    /// [`Lost`] when nobody can say what became of it.
+    /// [`Lost`] if the outcome is unknown.
     pub async fn execute(
         &self,
         spec: &'static Spec,
@@ -102,7 +103,7 @@ impl Asker<'_> {
         }
     }
 
-    /// Has a shard execute what `fill` puts into a batch.
+    /// Executes the batch built by `fill` on one shard.
     ///
     /// # Errors
     /// As [`Asker::execute`].
@@ -112,7 +113,7 @@ impl Asker<'_> {
         Ok(ShardReply { reply: answer.replies, is_elsewhere })
     }
 
-    /// The same with the replies told apart.
+    /// Like [`Self::ask`], but keeps the replies separate.
     async fn ask_for_each(
         &self,
         way: &Way,
@@ -135,7 +136,7 @@ impl Asker<'_> {
         take_lane(way, &submission, take).await
     }
 
-    /// Has each shard execute its part at the same time; the replies in the order of the parts.
+    /// Executes all parts concurrently and returns the replies in order.
     async fn ask_all(&self, spec: &'static Spec, parts: &[Part]) -> Result<Vec<ShardReply>, Lost> {
         let asked = parts.iter().map(|part| {
             let words: Vec<&[u8]> = part.words.iter().map(Vec::as_slice).collect();
@@ -153,8 +154,8 @@ impl Asker<'_> {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Of the shards that have a part in a command, those that are meant. Where all keys are to go, all are: a shard
-    /// whose leader changes between two masters' turns would keep its own.
+    /// Selects the shards that the command applies to. A flush always applies to all, or a shard
+    /// whose leader changed between two masters' flushes would be missed.
     fn means(&self, spec: &'static Spec, ways: Vec<Way>) -> Vec<Way> {
         // Clients of Redis Cluster ask any one master for all documents.
         let is_whole = spec.shards.spans_indexes();

@@ -1,4 +1,4 @@
-//! Asks the shards for the numbers of names.
+//! Resolves database names to numbers at the shards that own them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::ops::clock;
 use crate::routing::Way;
 use crate::shard::batch::Batch;
 
-/// Questions of one batch: about a millisecond under the lock.
+/// Lookups per batch: about a millisecond under the lock.
 const QUESTIONS_AT_ONCE: usize = 128;
 const NO_ANSWER: WireError = WireError::Static(
     "TRYAGAIN no shard has answered for the name of this database: send the command again",
 );
 
-/// A question for the number of a database.
+/// A lookup of a database's number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NameQuestion {
     db: u64,
@@ -31,17 +31,18 @@ pub struct NameQuestion {
 }
 
 impl NameQuestion {
-    /// For a database's name. With `allocates`, a new name gets a number.
+    /// Looks up a database name. With `allocates`, a new name gets a number.
     pub fn of_database(name: &[u8], allocates: bool) -> NameQuestion {
         NameQuestion { db: database_name::placeholder(name), text: name.to_vec(), allocates }
     }
 
-    /// For a branch of a family. A missing one has a number that every command refuses.
+    /// Looks up a branch of a family. A missing one resolves to a number that every command
+    /// rejects.
     pub fn of_branch(family: u64, name: &[u8]) -> NameQuestion {
         NameQuestion { db: family, text: [b"/", name].concat(), allocates: false }
     }
 
-    /// Whether a family's number still has its name.
+    /// Checks that a family's number still has its name.
     pub fn of_number(family: u64) -> NameQuestion {
         NameQuestion { db: family, text: Vec::new(), allocates: false }
     }
@@ -58,8 +59,8 @@ impl NameQuestion {
 }
 
 impl Asker<'_> {
-    /// The answer to each question: a number, None for a name without one, or the refusal for the client. A database's
-    /// number holds for [`VACANT_MS`](cairn_engine::names::VACANT_MS).
+    /// Resolves each lookup to a number, `None` for an unknown name, or an error reply. A number
+    /// stays valid for [`VACANT_MS`](cairn_engine::names::VACANT_MS).
     pub async fn find_numbers(
         &self,
         questions: &[NameQuestion],
@@ -84,7 +85,7 @@ impl Asker<'_> {
         answers.into_iter().map(|answer| answer.map(number)).collect()
     }
 
-    /// Has the `open` questions answered by the shards that have their slots.
+    /// Sends the `open` lookups to the shards that own their slots.
     async fn ask_holders(
         &self,
         questions: &[NameQuestion],
@@ -105,7 +106,7 @@ impl Asker<'_> {
                 self.ask_for_each(table.way(*shard).unwrap_or(&first), fill)
             });
             for (lane, (shard, part)) in join_all(asked).await.into_iter().zip(&parts) {
-                // A question does no harm if it is asked twice.
+                // Lookups are idempotent.
                 let Ok(lane) = lane else {
                     open.extend(part);
                     continue;
@@ -126,10 +127,10 @@ impl Asker<'_> {
     }
 }
 
-/// The integer that a shard has answered.
+/// Parses a shard's integer reply.
 ///
 /// # Errors
-/// The error that it has answered instead.
+/// The shard's error reply.
 pub fn integer_in(reply: &[u8]) -> Result<i64, WireError> {
     let text = reply.get(1..).unwrap_or_default().trim_ascii_end();
     parse_i64(text).ok_or_else(|| WireError::Custom(String::from_utf8_lossy(text).into_owned()))

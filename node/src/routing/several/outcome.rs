@@ -5,10 +5,10 @@ use cairn_protocol::resp::Writer;
 
 use super::snapshots::{Described, write_fields};
 
-/// The outcome of a command of several shards.
+/// The merged result of a multi-shard command.
 #[derive(Debug)]
 pub enum Outcome {
-    /// All have done it.
+    /// All shards succeeded.
     Done,
     /// The sum of the shards' counts.
     Sum(i64),
@@ -16,13 +16,13 @@ pub enum Outcome {
     Each(Vec<Vec<u8>>),
     /// The elements of all their arrays: how many there are, and their bytes.
     Elements(Vec<(u64, Vec<u8>)>),
-    /// A page of a walk through all keys: where it goes on, and what was found.
+    /// A SCAN page: the next cursor and the encoded keys.
     Page(u64, Vec<u8>),
     /// The description of one snapshot, or of all.
     Snapshots(Described),
-    /// The whole reply of one of them, in the protocol that was asked for.
+    /// One shard's complete reply, in the client's protocol.
     One(Vec<u8>),
-    /// None of them could.
+    /// The command failed with this error.
     Refused(WireError),
 }
 

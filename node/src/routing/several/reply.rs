@@ -1,4 +1,4 @@
-//! One shard's answer to a batch, made whole: long reads are executed, and long replies fetched.
+//! Materializes one shard's reply to a batch: runs deferred reads and fetches remaining chunks.
 
 use super::super::Way;
 use super::super::router::Lost;
@@ -10,16 +10,16 @@ use crate::shard::batch::{Batch, Submission};
 pub struct ShardReply {
     /// The whole reply.
     pub reply: Vec<u8>,
-    /// Another shard has the keys of what was asked, or of some of it.
+    /// Another shard owns some or all of the keys.
     pub is_elsewhere: bool,
 }
 
 /// The replies to a batch.
 #[derive(Debug)]
 pub struct LaneReplies {
-    /// All of them, one behind the other.
+    /// All replies, concatenated.
     pub replies: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each reply.
     pub ends: Vec<usize>,
     /// The commands that another shard has yet to execute; empty if there are none.
     pub again: Vec<Option<Sent>>,
@@ -35,10 +35,11 @@ impl LaneReplies {
     }
 }
 
-/// Takes the replies of a batch that `way` has executed; `take` moves those that are known already, and counts them.
+/// Collects the replies of a batch executed through `way`. `take` moves out and counts those
+/// already available.
 ///
 /// # Errors
-/// [`Lost`] when a part of them is not to be had.
+/// [`Lost`] if part of them is unavailable.
 pub async fn take_lane(
     way: &Way,
     submission: &Submission,
@@ -68,7 +69,7 @@ pub async fn take_lane(
         false => replies.extend_from_slice(&known[from..]),
     }
     way.fetch_all(rest, &mut replies).await.map_err(|_| Lost)?;
-    // Each command has one reply: others would be taken for the next one's.
+    // Each command must have exactly one reply, or later replies would be misattributed.
     let ends = ends(&replies, &silent).ok_or(Lost)?;
     let refused = elsewhere.map_or(Vec::new(), |elsewhere| elsewhere.marks(&replies, &ends));
     let again = sent.into_iter().zip(refused).map(|(sent, no)| sent.filter(|_| no)).collect();

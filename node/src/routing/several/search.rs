@@ -1,4 +1,4 @@
-//! Searches in an index whose keys may lie in several shards: each shard answers for its own documents.
+//! Search in an index that may span shards. Each shard searches its own documents.
 
 use cairn_engine::{Inquiry, Pages, Progress};
 use cairn_protocol::command::{CommandId, Spec};
@@ -9,7 +9,7 @@ use super::super::router::Lost;
 use super::{Asker, Outcome, PATIENCE, PAUSE, Part};
 use crate::ops::{clock, entropy};
 
-/// Bytes of parts from which on they are joined on a thread that no other client waits for.
+/// Partial results above this size are merged on a blocking thread.
 const JOINED_ASIDE_BYTES: usize = 32 << 10;
 
 /// The result of a search.
@@ -32,7 +32,8 @@ impl Asker<'_> {
         }
     }
 
-    /// Asks an index, for a client that may read the keys of these patterns; `None` stands for all keys.
+    /// Queries an index. `readable` holds the key patterns that the client may read; `None` allows
+    /// all.
     ///
     /// # Errors
     /// As [`Asker::execute`].
@@ -57,7 +58,7 @@ impl Asker<'_> {
                 (inquiry, progress)
             };
             let progress;
-            // Steps may make much of few rows.
+            // Aggregation steps can be expensive even for few rows.
             (inquiry, progress) = match is_long || spec.id != CommandId::FtSearch {
                 true => tokio::task::spawn_blocking(take).await.map_err(|_| Lost)?,
                 false => take(),

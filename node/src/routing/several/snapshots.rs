@@ -7,7 +7,7 @@ use cairn_store::layout::backup::MOMENTS;
 use super::super::router::Lost;
 use super::{Asker, Outcome, Part};
 
-/// The fields that tell the same of each part, or of any of them.
+/// Fields that are taken from one shard rather than summed.
 const ALIKE: [&[u8]; 4] = [b"name", b"taken-ms", b"log-index", b"count-max"];
 
 /// A shard's description of a snapshot, or of all: names and values in the shard's order.
@@ -16,14 +16,15 @@ pub type Fields = Vec<(Vec<u8>, Value)>;
 /// A description of snapshots.
 #[derive(Debug)]
 pub enum Described {
-    /// Of each.
+    /// One description per snapshot.
     All(Vec<Fields>),
-    /// Of one, or of all together.
+    /// The description of one snapshot, or the totals.
     One(Fields),
 }
 
 impl Asker<'_> {
-    /// CAIRN.SNAPSHOT LIST and INFO: what each shard says, added up. What some shards lack was never whole.
+    /// CAIRN.SNAPSHOT LIST and INFO: sums the shards' replies. Omits snapshots that some shard
+    /// lacks, which were never complete.
     pub(super) async fn describe_snapshots(
         &self,
         spec: &'static Spec,
@@ -56,7 +57,7 @@ impl Asker<'_> {
         }))
     }
 }
-/// Whether it is the snapshot of a backup that is just beginning: it goes by itself.
+/// Whether this is a backup's temporary snapshot.
 fn is_moment(fields: &Fields) -> bool {
     let name = fields.iter().find(|(field, _)| field == b"name");
     name.is_some_and(|(_, name)| name.as_bytes().is_some_and(|name| name.starts_with(MOMENTS)))
@@ -107,7 +108,7 @@ fn add(sum: &mut Fields, other: &Fields) {
     }
 }
 
-/// Writes what is known of a snapshot.
+/// Writes a snapshot's description.
 pub(super) fn write_fields(fields: &Fields, w: &mut Writer<'_>) {
     w.map(fields.len());
     for (name, value) in fields {

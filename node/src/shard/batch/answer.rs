@@ -1,4 +1,4 @@
-//! What a batch of another node's is answered: bytes that are there, and reads that are still to be made.
+//! The answer to a forwarded batch: finished bytes and deferred reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,25 +11,25 @@ use crate::shard::pinned_read::PinnedRead;
 /// A part of an answer.
 #[derive(Debug)]
 pub enum Part {
-    /// Its bytes.
+    /// Finished reply bytes.
     Ready(Bytes),
-    /// A read whose reply stands here, and since when it holds the pool.
+    /// A deferred read, and when it pinned the pool.
     Read(Arc<PinnedRead>, Instant),
 }
 
-/// An answer before it is cut.
+/// An answer before it is split into chunks.
 #[derive(Debug)]
 pub struct Answer {
     /// Commands that ran; for a tenant, the microseconds that they took.
     pub count: u32,
-    /// What it says beside its replies.
+    /// The reply's flags.
     pub flags: u32,
     /// Its replies.
     pub parts: VecDeque<Part>,
 }
 
 impl Part {
-    /// The bytes that are there.
+    /// Returns the number of finished bytes.
     pub fn ready_bytes(&self) -> usize {
         match self {
             Part::Ready(bytes) => bytes.len(),
@@ -37,18 +37,18 @@ impl Part {
         }
     }
 
-    /// Whether it stands for this read.
+    /// Whether this part is `read`.
     pub fn is(&self, read: &Arc<PinnedRead>) -> bool {
         matches!(self, Part::Read(this, _) if Arc::ptr_eq(this, read))
     }
 }
 
-/// The bytes that are there in all of them.
+/// Returns the number of finished bytes in all parts.
 pub fn ready_bytes(parts: &VecDeque<Part>) -> usize {
     parts.iter().map(Part::ready_bytes).sum()
 }
 
-/// Whether no read is left to be made.
+/// Whether no deferred read remains.
 pub fn is_ready(parts: &VecDeque<Part>) -> bool {
     parts.iter().all(|part| matches!(part, Part::Ready(_)))
 }

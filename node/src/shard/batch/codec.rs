@@ -1,10 +1,9 @@
-//! A batch as it travels to its shard's leader, and its replies on their way back.
+//! Wire encoding of a forwarded batch and of its replies.
 //!
-//! The steps, in order: a byte (0 write, 1 read, 2 a reply that is known already; +128: the reply is
-//! dropped), the length as a u32, the bytes. Replies come back as they go to the client. Those of a
-//! transaction that was pushed alone begin with how many there are (u32) and where each ends (u32). Before them may
-//! stand which commands another shard has to execute.
-//! All little-endian.
+//! Each step is a tag byte (0 write, 1 read, 2 precomputed reply; +128: the reply is dropped), a
+//! u32 length and the bytes. Replies return exactly as the client gets them. Those of a single
+//! transaction are prefixed with their count (u32) and end offsets (u32 each). A list of the
+//! commands that another shard must execute may come first. All integers are little-endian.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,18 +29,17 @@ use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 
 const SILENT: u8 = 128;
 pub(super) const HEAD: usize = 5;
-/// A batch up to that long counts as little.
+/// Maximum size of a batch that may be coalesced.
 const SHORT_BYTES: usize = 4 << 10;
 
-/// A read that takes long, before it is pinned.
+/// A deferred read, before it is pinned.
 pub struct PutOff {
     op: Vec<u8>,
     at: At,
     silent: bool,
 }
 
-/// How far the reads of a batch are answered, and which were put off, each with the length of the
-/// replies before it.
+/// Progress through a batch's reads, and the deferred ones with their reply offsets.
 #[derive(Default)]
 pub struct Upto {
     steps: usize,
@@ -50,7 +48,7 @@ pub struct Upto {
     pub(crate) put_off: Vec<(usize, PutOff)>,
 }
 
-/// Steps that no batch of this build consists of.
+/// Forwarded steps that this build cannot decode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable(pub String);
 
@@ -58,7 +56,7 @@ fn unreadable(what: impl std::fmt::Display) -> Unreadable {
     Unreadable(format!("forwarded commands cannot be read: {what}"))
 }
 
-/// Appends what stands before the bytes of a step.
+/// Appends a step's header.
 pub(super) fn push_head(packed: &mut Vec<u8>, tag: u8, silent: bool, len: u32) {
     packed.push(tag | if silent { SILENT } else { 0 });
     packed.extend_from_slice(&len.to_le_bytes());
@@ -70,7 +68,7 @@ impl Batch {
         self.write_count() == 0
     }
 
-    /// Whether it is little, and answered as soon as it is agreed on: others may wait for its replies too.
+    /// Whether it is small and answered promptly, so that it can be coalesced with others.
     pub fn is_short(&self) -> bool {
         let is_brief = |spec: &&'static Spec| matches!(spec.effort, Effort::Short | Effort::Lent);
         // A tenant's other commands may have to wait for their turn.
@@ -83,7 +81,7 @@ impl Batch {
             && self.commands.iter().all(is_brief)
     }
 
-    /// What asks the leader to execute it, for the client's connection `session`.
+    /// Encodes the batch for forwarding on behalf of `session`.
     pub fn pack(&self, session: u64) -> Commands {
         let packed = match self.staged() {
             Some(staged) => self.pack_staged(staged),
@@ -107,7 +105,7 @@ impl Batch {
         let (mut writes, mut reads, mut raw) = (&self.writes[..], &self.reads[..], &self.raw[..]);
         for step in &self.steps {
             let (tag, from) = match step.source {
-                // What is rehearsed is not sent on.
+                // A dry run's effects are never forwarded.
                 Source::Write | Source::Rehearsed => (0, &mut writes),
                 Source::Read => (1, &mut reads),
                 Source::Raw => (2, &mut raw),
@@ -195,13 +193,11 @@ impl Batch {
         Ok(())
     }
 
-    /// Answers a batch of reads alone, from where `upto` stands and as many as may run under one hold
-    /// of the lock; true once all are. Those that take long are put off, and what comes behind one:
-    /// they see what is there when they are pinned, so that one answered now would be older than one
-    /// before it.
+    /// Answers a read-only batch from `upto` on, for one lock hold. Returns true when done. A slow
+    /// read is deferred with all reads after it, which would otherwise see older data than it does.
     ///
     /// # Errors
-    /// [`Fatal`], when the store is damaged.
+    /// [`Fatal`] if the store is corrupt.
     pub(crate) fn answer_reads(
         &mut self,
         engine: &Engine,
@@ -266,7 +262,7 @@ impl Batch {
         Ok(true)
     }
 
-    /// Leaves reads to [`Batch::take_deferred`], each of what is pinned with it.
+    /// Stores reads with their pinned roots for [`Batch::take_deferred`].
     pub(crate) fn defer(&mut self, reads: Vec<(usize, PutOff, PinnedRoot)>) {
         let (proto, touch) = (self.proto, self.touch);
         self.deferred = reads
@@ -277,17 +273,17 @@ impl Batch {
             .collect();
     }
 
-    /// How many of its reads are put off.
+    /// Returns the number of deferred reads.
     pub(crate) fn deferred_count(&self) -> usize {
         self.deferred.len()
     }
 
-    /// Whether another shard has to answer one of the reads that are put off.
+    /// Whether another shard owns the keys of a deferred read.
     pub(crate) fn defers_keys_of_others(&self) -> bool {
         self.deferred.iter().any(|(_, read)| read.is_elsewhere())
     }
 
-    /// Forgets what its reads were answered, which is not to be told: they are asked again.
+    /// Discards the replies to its reads, before a retry.
     pub(crate) fn unanswer(&mut self) {
         self.replies.clear();
         self.deferred.clear();
@@ -295,8 +291,8 @@ impl Batch {
         self.effects = Effects::default();
     }
 
-    /// The answer to whoever packed the batch, once it is done, with its reads that were put off: they
-    /// hold the pool since `now`. `may_number` says whether the other node reads which were not executed.
+    /// Builds the answer to a completed forwarded batch. Its deferred reads count as pinned since
+    /// `now`. `may_number` returns whether the sender understands the list of misrouted steps.
     pub(crate) fn answer(
         &mut self,
         alone: bool,
@@ -339,7 +335,7 @@ impl Batch {
         Answer { count: u32::try_from(count).unwrap_or(u32::MAX), flags, parts }
     }
 
-    /// Takes the answer to what [`Batch::pack`] made.
+    /// Decodes the answer to a batch sent with [`Batch::pack`].
     ///
     /// # Errors
     /// [`Unreadable`].
@@ -365,7 +361,7 @@ impl Batch {
     }
 }
 
-/// How many numbers there are, and these.
+/// Reads a count-prefixed list of numbers.
 fn take_list(rest: &mut &[u8]) -> Result<Vec<u32>, Unreadable> {
     let count = take_u32(rest)? as usize;
     if count > rest.len() / 4 {
@@ -439,7 +435,7 @@ mod tests {
         for len in 0..packed.steps.len() {
             let cut = Commands { steps: packed.steps.slice(..len), ..packed.clone() };
             let mut there = Batch::default();
-            // What ends between two steps is a shorter batch.
+            // A cut between two steps leaves a valid, shorter batch.
             if there.unpack(&cut, None).is_ok() {
                 assert!(there.commands().len() < 3);
             }

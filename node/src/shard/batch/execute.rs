@@ -1,4 +1,4 @@
-//! Executes a batch, once what it writes is agreed on: its steps in order, their keys fetched ahead.
+//! Applies a committed batch: runs its steps in order, prefetching their keys.
 
 use cairn_engine::{
     Applying, At, Effects, Engine, Fatal, Member, Parts, Prefetch, Touch, Unapplied, WINDOW,
@@ -17,15 +17,15 @@ use super::{
 use crate::shard::pinned_read::{PinnedRead, PinnedRoot};
 use crate::shard::write_guard::WriteGuard;
 
-/// How much of a batch was applied. After an operation has failed, the batch goes on from there.
+/// Progress through a batch, from which it resumes after a failed operation.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Done {
     steps: usize,
     /// Commands of those steps.
     commands: usize,
-    /// Those of the steps that were rehearsed.
+    /// Number of those steps that had a dry run.
     answers: usize,
-    /// Hand-overs, and operations of the next one.
+    /// Completed delivery attempts, and completed operations of the next one.
     hand_overs: (usize, usize),
 }
 
@@ -49,15 +49,15 @@ impl<'a> Left<'a> {
 }
 
 impl Batch {
-    /// Applies the batch, but for what is `done`; its operations are the next ones of the entry. Its writes are read
-    /// from their `copy`, if there is one.
+    /// Applies the batch from `done` on; its operations must be the entry's next. Writes are read
+    /// from `copy`, if given.
     ///
-    /// A read that takes long, or comes after many bytes of replies, is left to
-    /// [`Batch::take_deferred`], on the root of this moment.
+    /// A slow read, or one after many reply bytes, is pinned at this point and left to
+    /// [`Batch::take_deferred`].
     ///
     /// # Errors
-    /// As [`Applying::next`]. The replies up to there are in place. The batch is applied again, or the rest is
-    /// answered with [`Batch::fail`].
+    /// As [`Applying::next`]. Earlier replies are kept. The caller applies the batch again, or
+    /// fails it with [`Batch::fail`].
     pub(crate) fn apply(
         &mut self,
         turn: &mut WriteGuard<'_>,
@@ -132,7 +132,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Executes the hand-overs that stand behind the steps that are done.
+    /// Executes the delivery attempts that follow the completed steps.
     #[inline]
     fn hand_over(
         &mut self,
@@ -213,17 +213,17 @@ impl Batch {
             split.iter_mut().for_each(Vec::clear);
         })?;
         if count == 0 {
-            // One error may stand for the whole of it.
+            // A single error may replace the whole transaction.
             count = operations(op.argv().get(1).unwrap_or_default()).count();
             (effects.elsewhere > 0).then(|| self.elsewhere.add(done.steps));
         }
         self.effects += effects;
-        // EXEC itself is counted with an array.
+        // EXEC itself counts as a command if the reply is an array.
         done.commands += count + usize::from(is_array);
         Ok(())
     }
 
-    /// Applies what a script has written on trial, and gives the reply that it had then.
+    /// Applies the writes of a script's dry run, and emits the recorded reply.
     fn apply_rehearsed(
         &mut self,
         turn: &mut WriteGuard<'_>,
@@ -237,7 +237,7 @@ impl Batch {
                 refusal = applying.voided(turn.engine(), op);
                 let effects = applying.next(turn.engine(), op, None, &mut Writer::suppressed())?;
                 turn.ran(op.command.spec(), step.len as usize);
-                // Since it was rehearsed its keys may have gone to another shard.
+                // Its keys may have migrated since the dry run.
                 refusal = refusal.or((effects.elsewhere > 0).then_some(WireError::Elsewhere));
             }
             Located::Raw([]) => {}
@@ -266,7 +266,7 @@ pub(super) fn lacks(engine: &Engine, op: &OpRef<'_>) -> bool {
     engine.lacks(op.command.spec(), Db(op.db), op.argv())
 }
 
-/// Answers a read in place, or puts it off.
+/// Answers a read inline, or defers it.
 pub(super) fn read(
     engine: &Engine,
     op: &OpRef<'_>,
@@ -281,7 +281,7 @@ pub(super) fn read(
     engine.read_or_defer(op.command.spec(), Db(op.db), op.argv(), key, touch, at, w)
 }
 
-/// A step's bytes, and what was found in them.
+/// A decoded step, with its hashed key.
 #[derive(Clone, Copy)]
 pub(super) enum Located<'a> {
     Raw(&'a [u8]),
@@ -293,7 +293,7 @@ impl<'a> Located<'a> {
         Located::operation_at(engine, bytes, None)
     }
 
-    /// The same, where slot and hash of its key may be `known`.
+    /// Decodes an operation, reusing its key's slot and hash if `known`.
     #[inline(always)]
     fn operation_at(engine: &Engine, bytes: &'a [u8], known: Option<(SlotId, u64)>) -> Located<'a> {
         let op = OpRef::decode(bytes).expect("encode_op and OpRef::decode agree");
@@ -304,7 +304,7 @@ impl<'a> Located<'a> {
         Located::Operation(op, key)
     }
 
-    /// The member that it is about.
+    /// Returns the collection member that it accesses.
     pub(super) fn member(&self) -> Option<Member<'a>> {
         let Located::Operation(op, Some(key)) = self else { return None };
         member_of(op.command.spec(), op.argv(), (Db(op.db), *key))

@@ -1,4 +1,4 @@
-//! A batch whose operations have [names](cairn_protocol::once), so that it can be sent again.
+//! Assigns [dedup ids](cairn_protocol::once) to a batch's operations, so that it is safe to retry.
 
 use std::sync::Arc;
 
@@ -13,18 +13,19 @@ use parking_lot::Mutex;
 use super::replies::Sent;
 use super::{Batch, Source, Step, split_off};
 
-/// A sender whose last time is so far ahead has seen the clock set back, and is not used again.
+/// A sender whose last timestamp is this far ahead predates a clock reset, and is discarded.
 const AHEAD_US: u64 = 10_000_000;
 pub(super) const NOT_EXECUTED: &str = "TRYAGAIN the command was not executed: send it again";
-/// The same for a client's name. A receipt would not keep a refusal that passes, and so would bar nothing.
+/// The variant for a client's dedup id. Dedup records do not store transient errors, so TRYAGAIN
+/// would fence nothing.
 const GIVEN_UP: &str = "NOONCE the command was not executed: send it again with a later time";
 
-/// This node's senders that have no batch under way, each with its last time. The one that came back last goes first,
-/// so shards keep no more receipts than there have been batches at once.
+/// This node's idle senders, each with its last timestamp. Reuse is LIFO, which bounds the dedup
+/// records by the peak number of concurrent batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Senders(Arc<Mutex<Vec<(u64, u64)>>>);
 
-/// A sender and the time of its batch. It is free again when this is dropped.
+/// A sender id and its batch's timestamp. Returns to the free list on drop.
 #[derive(Debug)]
 pub(crate) struct Sender {
     free: Senders,
@@ -33,7 +34,7 @@ pub(crate) struct Sender {
 }
 
 impl Senders {
-    /// A free one, or else one with an id from `draw`.
+    /// Takes an idle sender, or creates one with an id from `draw`.
     pub(crate) fn take(&self, now_ms: u64, draw: impl FnOnce() -> u64) -> Sender {
         let now_us = now_ms * 1000;
         let free = self.0.lock().pop().filter(|(_, last_us)| *last_us < now_us + AHEAD_US);
@@ -49,7 +50,7 @@ impl Drop for Sender {
 }
 
 impl Batch {
-    /// Gives the write that was added last the name that its client has chosen.
+    /// Sets the client's dedup id on the last write.
     #[inline]
     pub fn name_last(&mut self, once: Option<Once>) {
         let (Some(once), Some(step)) = (once, self.steps.last_mut()) else { return };
@@ -60,37 +61,38 @@ impl Batch {
             self.commands.last().is_some_and(|it| it.answered_by == AnsweredBy::Read);
     }
 
-    /// Adds the operation that [stands in](encode_recall) for a client's command.
+    /// Adds the [recall operation](encode_recall) that replaces a client's command.
     pub fn push_recall(&mut self, once: Once, instead: Kept<'_>, unit: Unit) {
         let encode = |out: &mut Vec<u8>| encode_recall(out, once, instead, Some(unit));
         self.push_encoded(CommandId::InternalRecall.spec(), encode);
     }
 
-    /// Whether [`Batch::name`] would make it safe to send again. Staged operations cannot be changed any more.
+    /// Whether [`Batch::name`] would make it safe to retry. Staged operations can no longer be
+    /// changed.
     pub(crate) fn lacks_names(&self) -> bool {
         let is_open = self.sender.is_none() && self.staged.is_none();
         is_open && self.write_count > 0 && self.steps.len() < u16::MAX.into()
     }
 
-    /// Whether it is safe to send again.
+    /// Whether it is safe to retry.
     pub(crate) fn is_named(&self) -> bool {
         self.sender.is_some()
     }
 
-    /// Has it never sent again: a replica still holds it.
+    /// Disables retries, because a replica still holds the batch.
     pub(crate) fn abandon(&mut self) {
         self.sender = None;
     }
 
-    /// Names the operations that have no name from their client. Reads before the last write become operations too:
-    /// made again, they would see that write.
+    /// Assigns dedup ids to operations without one from their client. Reads before the last write
+    /// are logged too, since a retry would otherwise see that write.
     pub(crate) fn name(&mut self, sender: Sender, is_binding: bool) {
         let (time_us, proto, peeks) = (sender.time_us, self.proto, self.touch == Touch::Peek);
         let own = Once { sender: sender.id, time_us, proto, is_binding, peeks, ..Once::default() };
         self.sender = Some(sender);
         let count =
             self.steps.iter().rposition(|it| it.source == Source::Write).map_or(0, |at| at + 1);
-        // The new operations grow behind the old ones, in the buffer that the thread uses again and again.
+        // Append the new operations after the old ones, to reuse the buffer.
         let old_bytes = if count == 1 { 0 } else { self.writes.len() };
         let (mut written, mut reads) = (0, &self.reads[..]);
         for (step, part) in self.steps[..count].iter_mut().zip(1..) {
@@ -128,12 +130,13 @@ impl Batch {
         }
     }
 
-    /// Whether it was refused before the log, where nobody has looked for its receipt.
+    /// Whether it was rejected before the log, without a check of its dedup record.
     pub(crate) fn is_unlogged(&self) -> bool {
         self.is_unlogged
     }
 
-    /// The batch that gets the replies of an earlier attempt at this one, or else makes sure that none is executed.
+    /// Builds a recall batch, which fetches the replies of an earlier attempt or else fences all
+    /// attempts.
     pub(crate) fn recalling(&mut self) -> Batch {
         let instead = [NOT_EXECUTED, GIVEN_UP].map(|text| {
             let mut reply = Vec::new();
@@ -168,7 +171,7 @@ impl Batch {
         recall
     }
 
-    /// Takes the replies that such a batch has got.
+    /// Takes the replies of a recall batch.
     pub(crate) fn take_recalled(&mut self, recall: Batch) {
         self.begin_again();
         (self.replies, self.split, self.deferred) = (recall.replies, recall.split, recall.deferred);
@@ -177,7 +180,7 @@ impl Batch {
 }
 
 impl Sent {
-    /// A logged step as its client sent it. A node's name holds for one shard only.
+    /// Restores a logged step to the client's form. A node's dedup id is valid for one shard only.
     pub(super) fn of_logged(op: &[u8]) -> Sent {
         let mut sent = Sent { op: op.to_vec(), writes: true };
         if once_of(op).is_some_and(|once| once.kind == SenderKind::Node) {

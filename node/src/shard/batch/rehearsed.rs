@@ -1,12 +1,11 @@
-//! A batch with scripts in it: what its leader makes of it before it is proposed.
+//! The leader's dry run of a batch before it is proposed.
 //!
-//! Each script, and each transaction that holds some, becomes one operation, which does what the script
-//! did, and a reply that is known. Should the batch not be proposed after all, or not be agreed on, it
-//! is again what its client sent.
+//! Each script, or transaction with scripts, becomes one operation with its effects, plus a
+//! recorded reply. If the batch is not proposed or committed, it reverts to the client's commands.
 //!
-//! A batch without scripts has a trial too, if only that can tell whether it stays within the memory limits and the
-//! pool, or within its [tenant's limits](super::tenant). A step that does not is refused whole: the trial is taken
-//! back, and the batch is rehearsed again without it.
+//! A batch without scripts is also executed speculatively if only that can show whether it fits the
+//! memory limits, the pool, or its [tenant's limits](super::tenant). A step that does not is
+//! rejected atomically: the execution is rolled back and repeated without it.
 
 mod polls;
 
@@ -34,20 +33,21 @@ use super::{Batch, KEEP_BYTES, Source, Step, error_code, split_off};
 use crate::ops::clock;
 use crate::shard::room;
 
-/// Who executes scripts, and where.
+/// The context of a dry run.
 pub(crate) struct Rehearsing<'a> {
     pub(crate) scripts: &'a mut Scripts,
     pub(crate) stage: &'a mut dyn Stage,
-    /// Databases that there are.
+    /// The number of databases.
     pub(crate) databases: u64,
     /// The newest engine that every member has.
     pub(crate) engine_version: u16,
-    /// For how long a short trial may hold the engine; None in a long one.
+    /// How long an inline run may hold the engine; `None` in a long run.
     pub(crate) hold: Option<Duration>,
 }
 
 impl Rehearsing<'_> {
-    /// What a step is answered that has to be refused whole for a shortage, unless keys are evicted for it.
+    /// Returns the error for a step that must be rejected for a shortage, unless eviction resolves
+    /// it.
     fn refusal_for(&mut self, shortage: Option<Shortage>) -> Result<Option<WireError>, Fatal> {
         let Some(shortage) = shortage else { return Ok(None) };
         if shortage.yields_to_eviction {
@@ -56,8 +56,8 @@ impl Rehearsing<'_> {
         Ok(shortage.spoils_trial.then_some(shortage.refusal))
     }
 
-    /// Ends the trial unless it has left the room that must be there behind a step's operations. The batch's
-    /// `unstaged_bytes` so far may need a stage, too.
+    /// Fails the run unless the headroom required after `ops` is left, plus space to stage the
+    /// batch's `unstaged_bytes`.
     fn check_room(&mut self, ops: &[u8], unstaged_bytes: usize) -> Result<(), Fatal> {
         let stage = room::demand_of_stage(unstaged_bytes, false);
         match room::is_left(self.stage.engine()?, operations(ops), stage) {
@@ -66,7 +66,7 @@ impl Rehearsing<'_> {
         }
     }
 
-    /// Drops the long arguments of a command that is refused.
+    /// Drops the staged arguments of a rejected command.
     fn drop_stages(&mut self, rehearsal: &mut Rehearsal, op: &OpRef<'_>) -> Result<(), Fatal> {
         if !op.has_staged() {
             return Ok(());
@@ -80,7 +80,7 @@ impl Rehearsing<'_> {
     }
 }
 
-/// Is called with each command by which a script is about to read, for a client that keeps what it reads.
+/// Called before each read command of a script, for client-side caching.
 #[derive(Clone)]
 pub struct NoteRead(pub Arc<Note>);
 
@@ -92,31 +92,31 @@ impl std::fmt::Debug for NoteRead {
     }
 }
 
-/// How a rehearsal has ended.
+/// The result of a dry run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// With the batch's last step.
+    /// All steps ran.
     Whole,
-    /// With a step that has to be refused. The trial is to be taken back, and the batch rehearsed again.
+    /// A step must be rejected. Roll back and run again.
     Again,
-    /// With a step that needs a long trial.
+    /// A step needs a long run.
     Late,
 }
 
-/// What a batch keeps from one trial to the next.
+/// A batch's state across speculative executions.
 #[derive(Debug, Default)]
 pub(super) struct Trial {
-    /// It needs one even without scripts.
+    /// Speculative execution is required even without scripts.
     pub(super) is_asked_for: bool,
-    /// The pool may grow beyond its limit for the next one.
+    /// The pool may exceed its limit in the next run.
     may_exceed: bool,
-    /// The step that was rehearsed last.
+    /// The last step that ran.
     last_step: usize,
-    /// The steps that found no room, with what they are answered.
+    /// The rejected steps, with their errors.
     refused: BTreeMap<usize, WireError>,
-    /// Those of them that have met a limit of their tenant. Their reads are refused too.
+    /// The rejected steps that hit a tenant limit. Their reads are rejected too.
     cut_off: Vec<usize>,
-    /// The time that the writes of its last long trial took.
+    /// The time spent on writes in its last long run.
     write_nanos: u64,
 }
 
@@ -128,10 +128,10 @@ impl Trial {
     }
 }
 
-/// Writes that took so long on trial are applied aside.
+/// Writes that took this long speculatively are applied on another thread.
 const SLOW_NANOS: u64 = 2_000_000;
 
-/// The answers that a batch's scripts have given on trial.
+/// The replies recorded in a dry run.
 #[derive(Debug, Default)]
 pub(super) struct Told {
     /// The replies of all steps, back to back.
@@ -139,38 +139,38 @@ pub(super) struct Told {
     /// Where the reply of each command ends.
     ends: Vec<usize>,
     steps: Vec<Known>,
-    /// The trial has done all that the batch does.
+    /// The dry run had all the effects of applying the batch.
     is_final: bool,
-    /// The trial was kept, so the batch's operations are not applied again.
+    /// The speculative writes were kept, so the operations are not applied again.
     pub(super) is_kept: bool,
 }
 
-/// What is known of a step before it is applied.
+/// The recorded result of one step.
 #[derive(Debug)]
 struct Known {
-    /// Where its reply begins...
+    /// Offset of its reply.
     start: usize,
-    /// ... and where those of its commands do, behind the first line of a transaction's.
+    /// Offset of its commands' replies, after a transaction's array header.
     from: usize,
-    /// Which of the ends are those of its commands.
+    /// Its commands' range in `ends`.
     ends: Range<usize>,
     /// EXEC is counted with them.
     counts_exec: bool,
     effects: Effects,
 }
 
-/// A step's part of what was told.
+/// One step's view of the recorded replies.
 pub(super) struct Answer<'t> {
     told: &'t Told,
     known: &'t Known,
 }
 
-/// Room for the operations of a usual script.
+/// Initial buffer size for a typical script's operations.
 const OPERATIONS_BYTES: usize = 512;
-/// Long replies of scripts go into the log until a batch has so many bytes there.
+/// Large script replies are logged only while the batch's logged bytes stay within this.
 const TOLD_BYTES_MAX: usize = 3 << 20;
 
-/// What of a batch is exchanged for what a rehearsal made of it.
+/// The fields of a batch that a dry run replaces.
 #[derive(Debug, Default)]
 pub(super) struct Part {
     steps: Vec<Step>,
@@ -181,28 +181,28 @@ pub(super) struct Part {
 }
 
 impl Batch {
-    /// Whether it holds scripts that have not been rehearsed.
+    /// Whether it has scripts that still need a dry run.
     pub(crate) fn has_scripts(&self) -> bool {
         self.scripts && self.sent.is_none()
     }
 
-    /// Whether it has to be rehearsed before it is proposed.
+    /// Whether it must be executed speculatively before it is proposed.
     pub(crate) fn needs_trial(&self) -> bool {
         (self.scripts || self.trial.is_asked_for) && self.sent.is_none()
     }
 
-    /// Has it rehearsed, though it may hold no scripts.
+    /// Requires speculative execution even without scripts.
     pub(crate) fn ask_for_trial(&mut self) {
         self.trial.is_asked_for = true;
     }
 
-    /// Whether a client's command in it is left out of a trial.
+    /// Whether it has a client command that speculative execution skips.
     pub(crate) fn has_forks(&self) -> bool {
         let is_sent = |op: &OpRef<'_>| !op.command.spec().is_internal();
         room::leaves(operations(&self.writes)).take_while(is_sent).any(|op| forks(op.command))
     }
 
-    /// Whether the pool may grow beyond its limit for its trial.
+    /// Whether the pool may exceed its limit during speculative execution.
     pub(crate) fn may_exceed(&self) -> bool {
         self.trial.may_exceed
     }
@@ -211,24 +211,24 @@ impl Batch {
         self.trial.may_exceed = true;
     }
 
-    /// Has the step refused at which its last rehearsal has ended. False if that step was refused already.
+    /// Rejects the step at which the last dry run ended. Returns false if it was already rejected.
     pub(crate) fn refuse_last_step(&mut self, refusal: WireError) -> bool {
         self.trial.refused.insert(self.trial.last_step, refusal).is_none()
     }
 
-    /// Takes note of what the writes of a long trial took, and taking them back.
+    /// Records the time that a long run spent on writes and on rollback.
     pub(crate) fn note_long_trial(&mut self, write_nanos: u64, undo_nanos: u64) {
         self.trial.write_nanos = write_nanos;
         self.rehearsal_nanos += undo_nanos;
     }
 
-    /// Whether its trial has shown that applying it takes long.
+    /// Whether speculative execution showed that it is slow to apply.
     pub(crate) fn was_slow(&self) -> bool {
         self.trial.write_nanos >= SLOW_NANOS
     }
 
-    /// Ends a trial whose last step was cut off. The second time all later steps that may be long are refused too, so
-    /// that a batch has few trials.
+    /// Ends a run whose last step was cut off. The second time, all later potentially slow steps
+    /// are rejected too, to bound the number of runs.
     fn end_at(&mut self, why: CutOff, with: &Rehearsing<'_>) -> Ending {
         let is_late = why == CutOff::Time && with.hold.is_some();
         let Some(allowance) = self.allowance().filter(|_| !is_late) else { return Ending::Late };
@@ -244,12 +244,12 @@ impl Batch {
         Ending::Again
     }
 
-    /// Has `note` called with what its scripts read, if they are executed on this node.
+    /// Sets the callback for its scripts' reads, used if they run on this node.
     pub fn set_note_read(&mut self, note: Option<NoteRead>) {
         self.note_read = note;
     }
 
-    /// Starts fetching the first key of each of its first scripts. One alone would gain nothing by that.
+    /// Prefetches the first key of its first few scripts. A single one would gain nothing.
     pub(crate) fn fetch_keys(&self, engine: &Engine) {
         if self.write_count < 2 {
             return;
@@ -262,8 +262,8 @@ impl Batch {
         keys.fetch(engine.store().view(), engine.recency());
     }
 
-    /// Rehearses it: all its writes are executed, and those of its scripts recorded. Its operations will
-    /// draw from `at.seed` on. If the stage has ended a script, the batch is to be given back by
+    /// Dry-runs the batch: executes all writes and records those of scripts. Operations use seeds
+    /// from `at.seed` on. If the stage aborted a script, restore the batch with
     /// [`Batch::unrehearse`].
     ///
     /// # Errors
@@ -326,7 +326,7 @@ impl Batch {
                 }
                 (told.is_final, needs_entry) = (false, true);
                 made.writes.extend_from_slice(bytes);
-                // A staged batch has one step, and its stage holds that still.
+                // A staged batch has one step, which its stage still holds.
                 made.staged = self.staged;
                 with.check_room(bytes, if self.staged.is_some() { 0 } else { made.writes.len() })?;
                 made.steps.push(*step);
@@ -337,7 +337,7 @@ impl Batch {
             if let Some(once) = once
                 && !with.stage.engine()?.is_first(&once, &at)?
             {
-                // The first attempt may be part of this trial, so only the log has its reply.
+                // The first attempt may be in this same run, so only the log has its reply.
                 let instead = format!("-{NOT_EXECUTED}\r\n");
                 let instead = Kept::Reply(self.proto, instead.as_bytes());
                 encode_recall(&mut made.writes, once, instead, None);
@@ -397,7 +397,7 @@ impl Batch {
             buffer = rehearsal.into_buffer();
         }
         if !needs_entry {
-            // Scripts that wrote nothing can be executed again, and need no receipts.
+            // Scripts that wrote nothing can be rerun, and need no dedup records.
             let scripts = made.steps.iter_mut().filter(|step| step.source == Source::Rehearsed);
             scripts.for_each(|step| step.len = 0);
             made.writes.clear();
@@ -415,18 +415,18 @@ impl Batch {
         Ok(Ending::Whole)
     }
 
-    /// Whether its trial has done all that applying it would do.
+    /// Whether the dry run had all the effects of applying the batch.
     pub(crate) fn is_final(&self) -> bool {
         self.told.is_final
     }
 
-    /// Takes note that its trial was kept: applying it only answers it.
+    /// Marks the speculative writes as kept, so that apply only emits the replies.
     pub(crate) fn note_kept(&mut self) {
         self.told.is_kept = true;
     }
 
-    /// Executes a script, or a transaction with some, and notes what its client will be told. With a `refusal`
-    /// only its reads are executed, unless it `is_cut_off`.
+    /// Executes a script or a transaction with scripts, and records its reply. With a `refusal`
+    /// only its reads run, and with `is_cut_off` nothing does.
     fn tell(
         &self,
         with: &mut Rehearsing<'_>,
@@ -491,7 +491,7 @@ impl Batch {
         with.stage.execute(rehearsal, (spec, db, argv), &mut w)
     }
 
-    /// Executes a script; `user` is who asks, unless that is somebody who may do everything.
+    /// Executes a script. `user` is set for a restricted user.
     fn tell_script(
         &self,
         with: &mut Rehearsing<'_>,
@@ -501,7 +501,7 @@ impl Batch {
         reply: &mut Vec<u8>,
     ) -> Result<(), Fatal> {
         let (spec, db, argv, proto) = (op.command.spec(), Db(op.db), op.argv(), self.proto);
-        // Outside database 0 a script need not declare its keys: they all lie with its database.
+        // Outside database 0 a script need not declare its keys, since they are all in one shard.
         let words = [&b"get"[..], b""];
         let any_key = (CommandId::Get.spec(), db, Argv::from(&words));
         let runs_in_family = db != Db(0) && !spec.keys.is_empty();
@@ -517,14 +517,14 @@ impl Batch {
         with.scripts.execute(with.stage, rehearsal, &asks, reply)
     }
 
-    /// The last error that one of its scripts has answered, as its client would be told.
+    /// Returns the text of the last error reply of its scripts.
     pub(crate) fn last_error(&self) -> Option<String> {
         let replies = self.told.answers().rev().flat_map(|answer| answer.of_commands());
         let errors = replies.filter_map(|reply| reply.strip_prefix(b"-")).last();
         errors.map(|text| String::from_utf8_lossy(text).trim_end().to_owned())
     }
 
-    /// Makes it what its client sent.
+    /// Restores the client's original commands.
     pub(crate) fn unrehearse(&mut self) {
         let Some(sent) = self.sent.take() else { return };
         (self.steps, self.writes) = (sent.steps, sent.writes);
@@ -541,17 +541,17 @@ impl Batch {
 }
 
 impl Told {
-    /// The answer of each rehearsed step.
+    /// Returns the recorded reply of each step.
     pub(super) fn answers(&self) -> impl DoubleEndedIterator<Item = Answer<'_>> {
         self.steps.iter().map(|known| Answer { told: self, known })
     }
 
-    /// The answer of the rehearsed step with this number.
+    /// Returns the recorded reply of step `number`.
     pub(super) fn answer(&self, number: usize) -> Answer<'_> {
         Answer { told: self, known: &self.steps[number] }
     }
 
-    /// The whole reply of the last step, also of a transaction whose replies are wanted one by one.
+    /// Returns the last step's complete reply, adding the array header to a split transaction.
     fn last_reply(&self, is_transaction: bool, proto: Proto) -> Cow<'_, [u8]> {
         let Some(known) = self.steps.last() else { return Cow::default() };
         if !is_transaction || known.counts_exec {

@@ -1,5 +1,5 @@
-//! The replies of a batch told apart, for batches of several shards whose commands came mixed, and for
-//! commands that another shard has to execute.
+//! Splits a batch's replies by command, to interleave those of several shards and to resend
+//! misrouted commands.
 
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::op::{OpRef, operations};
@@ -10,7 +10,7 @@ use super::{Batch, Elsewhere, Source, split_off};
 use crate::shard::pinned_read::PinnedRead;
 
 impl Elsewhere {
-    /// Whether each step is one of them; `ends` is where their `replies` end.
+    /// Returns whether each step was misrouted. `ends` holds the end offsets in `replies`.
     pub fn marks(&self, replies: &[u8], ends: &[usize]) -> Vec<bool> {
         match self {
             Elsewhere::Steps(steps) => {
@@ -30,10 +30,10 @@ impl Elsewhere {
     }
 }
 
-/// What builds answer that do not say otherwise which commands another shard has to execute.
+/// The reply by which older builds mark a misrouted command.
 const OLDER: &[u8] = b"-ELSEWHERE another shard has this key\r\n";
 
-/// A command of a batch, to be sent elsewhere.
+/// A command extracted from a batch, for resending to another shard.
 #[derive(Clone, Debug)]
 pub struct Sent {
     /// Its encoded operation.
@@ -52,9 +52,9 @@ impl Sent {
 /// A command that was executed.
 #[derive(Clone, Copy, Debug)]
 pub struct Ran<'a> {
-    /// Its row.
+    /// Its command table entry.
     pub spec: &'static Spec,
-    /// Its words.
+    /// Its arguments.
     pub argv: Argv<'a>,
     /// Bytes of its reply.
     pub reply_bytes: usize,
@@ -66,22 +66,22 @@ impl<'a> From<OpRef<'a>> for Ran<'a> {
     }
 }
 
-/// Replies that lie back to back.
+/// A cursor over concatenated replies.
 struct Replies<'a>(&'a [u8]);
 
 impl Replies<'_> {
-    /// Takes the next one, unless there `is_none`; its bytes.
+    /// Skips the next reply and returns its length; 0 if `is_none`.
     fn take(&mut self, is_none: bool) -> usize {
         if is_none {
             return 0;
         }
-        // Of the last one another node may keep the rest.
+        // The last reply may be incomplete, with its rest at another node.
         let end = reply_end(self.0).unwrap_or(self.0.len());
         self.0 = &self.0[end..];
         end
     }
 
-    /// Goes into the next one, which is a transaction's; false if that is one error for all of it.
+    /// Skips a transaction's array header. Returns false if its reply is a single error.
     fn enter(&mut self) -> bool {
         let head = memchr::memchr(b'\n', self.0).filter(|_| self.0.starts_with(b"*"));
         self.0 = &self.0[head.map_or(0, |end| end + 1)..];
@@ -90,13 +90,13 @@ impl Replies<'_> {
 }
 
 impl Batch {
-    /// Bytes of its replies, as far as they are there.
+    /// Returns the size of the replies available so far.
     pub fn reply_bytes(&self) -> usize {
         self.replies.len()
     }
 
-    /// What ran: the operations of a transaction in its place, but nothing with staged arguments, which are not
-    /// here, and no read that was put off. For the few batches that somebody wants to know of.
+    /// Returns the executed commands, with transactions flattened. Omits commands with staged
+    /// arguments and deferred reads. Meant for the few batches that are observed.
     pub fn ran(&self) -> Vec<Ran<'_>> {
         let (steps, mut writes) = self.as_sent();
         let (mut reads, mut replies) = (&self.reads[..], Replies(&self.replies));
@@ -138,27 +138,27 @@ impl Batch {
         ran.collect()
     }
 
-    /// How many commands, and replies that are known, it holds.
+    /// Returns the number of steps, including precomputed replies.
     pub fn len(&self) -> usize {
         self.steps.len()
     }
 
-    /// Whether some of its commands were not executed, for another shard has their keys.
+    /// Whether some commands were not executed because another shard owns their keys.
     pub fn is_elsewhere(&self) -> bool {
         self.elsewhere != Elsewhere::default()
     }
 
-    /// Which they are, if there are any.
+    /// Takes the misrouted steps, if any.
     pub fn take_elsewhere(&mut self) -> Option<Elsewhere> {
         self.is_elsewhere().then(|| std::mem::take(&mut self.elsewhere))
     }
 
-    /// Whether each of its steps has no reply.
+    /// Returns, for each step, whether its reply is suppressed.
     pub fn silent_steps(&self) -> Vec<bool> {
         self.steps.iter().map(|step| step.silent).collect()
     }
 
-    /// What its client sent at each of its steps; None for a reply that was known.
+    /// Returns the client's command for each step; `None` for a precomputed reply.
     pub fn sent(&self) -> Vec<Option<Sent>> {
         let (steps, mut writes) = self.as_sent();
         let (mut reads, mut sent) = (&self.reads[..], Vec::with_capacity(steps.len()));
@@ -176,16 +176,17 @@ impl Batch {
         sent
     }
 
-    /// Adds a command that was sent elsewhere before.
+    /// Adds a command that was first sent to another shard.
     pub fn push_again(&mut self, sent: &Sent) {
-        // As if another node had sent it: what is known of its command follows from that.
+        // Decode it like a forwarded step, which derives the batch's flags.
         let len = u32::try_from(sent.op.len()).expect("a step is bounded");
         let unpacked = self.unpack_step(u8::from(!sent.writes), len, &sent.op);
         debug_assert!(unpacked.is_ok(), "this node has packed it");
     }
 }
 
-/// Where the reply to each step ends in `replies`: a silent one has none. None when they are not as many.
+/// Returns the end offset of each step's reply; a silent step has an empty one. `None` if the
+/// counts differ.
 pub fn ends(replies: &[u8], silent: &[bool]) -> Option<Vec<usize>> {
     let mut end = 0;
     let ends: Option<Vec<usize>> = silent
@@ -235,7 +236,7 @@ mod tests {
         let mut wanted =
             vec![("set", 5), ("set", 0), ("get", 7), ("incr", 4), ("incr", 5), ("get", 5)];
         assert_eq!(bytes(&batch), wanted);
-        // One error stands for a transaction that was refused.
+        // A rejected transaction has a single error reply.
         batch.replies = b"+OK\r\n+PONG\r\n$1\r\n1\r\n-BUSY no\r\n$-1\r\n".to_vec();
         (wanted[3].1, wanted[4].1) = (0, 0);
         assert_eq!(bytes(&batch), wanted);

@@ -1,5 +1,5 @@
-//! A batch whose operations are too long for a record of the log, or for a message: they were staged, and their name
-//! goes in their place.
+//! A batch too large for a log record or message: its operations are staged and replaced by a
+//! reference.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use super::codec::{HEAD, push_head};
 use crate::shard::room;
 
 impl Batch {
-    /// Its estimate, where that takes so long that it was made ahead.
+    /// Returns its estimate, if that was precomputed because it is slow.
     pub(crate) fn estimate(&self) -> Option<Estimate> {
         self.estimate
     }
@@ -24,34 +24,34 @@ impl Batch {
         self.estimate = Some(estimate);
     }
 
-    /// Where its operations lie staged, if they do.
+    /// Returns the stage that holds its operations, if any.
     pub(crate) fn staged(&self) -> Option<Staged> {
         self.staged
     }
 
-    /// The room that their stage takes of the pool, if they need one.
+    /// Returns the pool space that staging needs, if any.
     pub(crate) fn demand_of_stage(&self) -> Demand {
         room::demand_of_stage(self.write_bytes(), self.staged.is_some())
     }
 
-    /// Says where they do.
+    /// Records the stage that holds its operations.
     pub(crate) fn set_staged(&mut self, id: u64) {
         self.staged = Some(Staged { id, len_bytes: self.writes.len() as u64 });
         self.wide = true;
         self.engine_version = self.engine_version.max(LONG_OPERATIONS);
     }
 
-    /// Whether its scripts were rehearsed, so that its operations are known here alone.
+    /// Whether it had a dry run, so that only this node knows its operations.
     pub(crate) fn is_rehearsed(&self) -> bool {
         self.sent.is_some()
     }
 
-    /// Whether its one step was answered with an error, or never proposed, for what its client watches has changed.
+    /// Whether its single step failed, or was aborted by WATCH.
     pub(crate) fn is_refused(&self) -> bool {
         self.is_aborted() || self.replies.first() == Some(&b'-')
     }
 
-    /// What an entry holds of it.
+    /// Returns its bytes in a log entry.
     pub(crate) fn proposed(&self) -> Cow<'_, [u8]> {
         let Some(staged) = self.staged else { return self.logged() };
         let mut name = Vec::new();
@@ -59,7 +59,7 @@ impl Batch {
         Cow::Owned(name)
     }
 
-    /// Its one step as it travels: the name of what is staged.
+    /// Encodes its single step for forwarding, as a reference to the stage.
     pub(super) fn pack_staged(&self, staged: Staged) -> Vec<u8> {
         let mut name = Vec::new();
         encode_long(&mut name, staged);
@@ -70,14 +70,14 @@ impl Batch {
     }
 }
 
-/// The operations that commands of another node only name.
+/// Returns the stage that forwarded commands reference, if any.
 pub fn staged_in(commands: &Commands) -> Option<Staged> {
-    // Longer ones are no name.
+    // A reference is always shorter than this.
     let op = commands.steps.get(HEAD..).filter(|op| op.len() < 64)?;
     staged_by(&OpRef::decode(op).ok()?)
 }
 
-/// The same commands with those operations in their place.
+/// Returns `commands` with the stage reference replaced by `ops`.
 pub fn with_staged(commands: &Commands, ops: &[u8]) -> Commands {
     let mut steps = Vec::with_capacity(HEAD + ops.len());
     steps.push(commands.steps[0]);
@@ -86,11 +86,11 @@ pub fn with_staged(commands: &Commands, ops: &[u8]) -> Commands {
     Commands { steps: steps.into(), ..commands.clone() }
 }
 
-/// The id of a new stage. It is drawn by chance, so that no stage of another node or an earlier run has it.
+/// Returns a random stage id, which avoids collisions with other nodes and earlier runs.
 pub(crate) fn stage_id(mut draw: impl FnMut() -> u64) -> u64 {
     loop {
         let id = draw();
-        // A stage in a slot of receipts would use up their budget.
+        // A stage in a slot of dedup records would use up their budget.
         if !SenderKind::ALL.map(SenderKind::slot).contains(&slot_of(&id.to_le_bytes())) {
             return id;
         }

@@ -1,6 +1,8 @@
-//! A tenant's batch: how much of it makes one turn, and how far its commands may go on trial.
+//! Limits of a tenant's batch: its size per scheduling turn, and its budget in speculative
+//! execution.
 //!
-//! A batch has one time limit, so it ends behind each command that may take long. Short ones are not timed.
+//! A batch has one time limit, so it ends after each potentially slow command. Cheap commands are
+//! not timed.
 
 use std::time::Duration;
 
@@ -15,15 +17,15 @@ use super::{Batch, Source, Step};
 use crate::ops::clock;
 use crate::shard::room::{leaves, may_add};
 
-/// Commands of one turn.
+/// Maximum commands per turn.
 const TURN_STEPS: usize = 256;
-/// The bytes of its writes.
+/// Maximum bytes of writes per turn.
 const TURN_BYTES: usize = 64 << 10;
-/// Indexes take some tens of milliseconds for so many bytes of documents.
+/// Indexing this many bytes of documents takes tens of milliseconds.
 const LONG_UPKEEP_BYTES: u64 = 256 << 10;
-/// Lua's compiler takes about a millisecond for so many bytes.
+/// Compiling this much Lua takes about a millisecond.
 const LONG_SOURCE_BYTES: u32 = 32 << 10;
-/// Steps of work between two looks at the clock.
+/// Fuel steps between two clock reads.
 pub(crate) const STEPS: isize = 2048;
 
 const DEFIES_TRIAL: WireError = WireError::Static(
@@ -42,21 +44,21 @@ const ABOVE_SHARE: WireError = WireError::Static(
 #[derive(Debug, Default)]
 pub(super) struct OfTenant {
     family: u64,
-    /// That of all its writes.
+    /// The summed risk of its writes.
     risk: Risk,
     /// One of them may need all of the time limit.
     has_long: bool,
-    /// One of them is too long for a short trial.
+    /// One of them is too large for an inline run.
     is_large: bool,
-    /// Indexes may make any of them long.
+    /// Index maintenance may make any of them slow.
     has_upkeep: bool,
-    /// It has let others go ahead of its long trial.
+    /// It has yielded to other batches before its long run.
     is_late: bool,
     /// It was taken out of the shard's queue, unexecuted.
     is_sent_back: bool,
     /// Its tenant may add no data.
     is_above_share: bool,
-    /// The limits of its trials.
+    /// The limits of its speculative execution.
     allowance: Option<Allowance>,
 }
 
@@ -75,7 +77,7 @@ impl Batch {
         }
     }
 
-    /// The same with the operations of a transaction.
+    /// Like [`Self::note_database`], for a transaction.
     #[inline]
     pub(super) fn note_transaction(&mut self, body: &[u8]) {
         if (self.engine_version >= FOURTH_ENGINE || self.scripts)
@@ -117,7 +119,8 @@ impl Batch {
         self.tenant.as_ref().is_some_and(is_full)
     }
 
-    /// Has all its writes timed if the indexes that there are, or those that it makes, may have much to do for them.
+    /// Times all its writes if index maintenance for them may be expensive, including for indexes
+    /// that it creates.
     pub(crate) fn note_upkeep(&mut self, engine: &Engine) {
         let has_indexes = engine.has_derived();
         let Some(tenant) = self.tenant.as_mut().filter(|it| has_indexes || it.risk >= Risk::LONG)
@@ -134,7 +137,7 @@ impl Batch {
         }
     }
 
-    /// Whether only a trial tells that it stays within its tenant's limits.
+    /// Whether only speculative execution can show that it stays within its tenant's limits.
     pub(crate) fn is_risky(&self) -> bool {
         self.tenant.as_ref().is_some_and(|tenant| tenant.risk >= Risk::LONG)
     }
@@ -143,7 +146,7 @@ impl Batch {
         self.scripts || self.is_risky()
     }
 
-    /// Has it tried within these limits.
+    /// Requires speculative execution within these limits.
     pub(crate) fn limit_to(&mut self, allowance: Allowance) {
         self.trial.is_asked_for |= self.scripts || can_be_tried(operations(&self.writes));
         if let Some(tenant) = &mut self.tenant {
@@ -151,12 +154,12 @@ impl Batch {
         }
     }
 
-    /// Has all its writes refused.
+    /// Rejects all its writes.
     pub(crate) fn shut_out(&mut self) {
         self.refuse_writes(&SHUT_OUT, |_| true);
     }
 
-    /// Has its writes refused that may add data. Scripts find that out by themselves.
+    /// Rejects its writes that may add data. Scripts check that as they run.
     pub(crate) fn bar_growth(&mut self) {
         self.refuse_writes(&ABOVE_SHARE, may_add);
         self.tenant.iter_mut().for_each(|it| it.is_above_share = true);
@@ -176,12 +179,12 @@ impl Batch {
         (tenant_of(op) == Some(tenant.family)).then_some(ABOVE_SHARE)
     }
 
-    /// The time of its trials so far.
+    /// Returns the time spent on speculative execution so far.
     pub(crate) fn trial_time(&self) -> Duration {
         Duration::from_nanos(self.rehearsal_nanos)
     }
 
-    /// Marks it as sent back into its line, if it is that tenant's and has yet to be timed.
+    /// Marks it as requeued, if it belongs to `family` and still awaits a timed run.
     pub(crate) fn send_back(&mut self, family: u64) -> bool {
         let is_untried = self.needs_trial() && !self.has_hand_overs();
         let is_timed = |it: &&mut OfTenant| it.family == family && it.allowance.is_some();
@@ -192,29 +195,29 @@ impl Batch {
         true
     }
 
-    /// Takes that mark off.
+    /// Clears and returns the requeued flag.
     pub(crate) fn take_sent_back(&mut self) -> bool {
         self.tenant.as_mut().is_some_and(|it| std::mem::take(&mut it.is_sent_back))
     }
 
-    /// Whether a short trial would be in vain.
+    /// Whether an inline run would be futile.
     pub(crate) fn needs_long_trial(&self) -> bool {
         self.may_exceed() || self.tenant.as_ref().is_some_and(|it| it.is_late || it.is_large)
     }
 
-    /// Takes note that it needs a long trial. Returns its tenant if others are to go ahead first.
+    /// Records that it needs a long run. Returns its tenant if other batches should go first.
     pub(crate) fn note_late(&mut self) -> Option<u64> {
         let tenant = self.tenant.as_mut()?;
         tenant.is_late = !tenant.is_late;
         self.late_tenant()
     }
 
-    /// Its tenant, while it lets others go ahead.
+    /// Returns its tenant while it yields to other batches.
     pub(crate) fn late_tenant(&self) -> Option<u64> {
         self.tenant.as_ref().filter(|tenant| tenant.is_late).map(|tenant| tenant.family)
     }
 
-    /// The meter for one trial. A short one has only the time of its `hold`.
+    /// Creates the meter for one run. An inline run is limited to `hold`.
     pub(super) fn meter(&self, hold: Option<Duration>) -> Meter {
         let allowance = self.allowance();
         let limit_ms = allowance.map(|it| it.time_limit_ms).filter(|ms| *ms > 0);
@@ -232,7 +235,7 @@ impl Batch {
     }
 }
 
-/// The tenant that has sent an operation. Keys that come from another shard, and a leader's chores, are nobody's.
+/// Returns the tenant that sent an operation. Migration and maintenance belong to none.
 fn tenant_of(op: &OpRef<'_>) -> Option<u64> {
     match op.command {
         CommandId::InternalExec => tenant_in(op.argv().get(1)?),
@@ -247,7 +250,7 @@ fn tenant_in(body: &[u8]) -> Option<u64> {
     parts.find_map(|part| database::tenant(part.db))
 }
 
-/// The time and the bytes that are left to one trial of a batch.
+/// The remaining time and reply bytes of one speculative execution.
 pub(super) struct Meter {
     is_on: bool,
     counts_all: bool,
@@ -256,13 +259,13 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Whether an operation counts.
+    /// Whether an operation is metered.
     #[inline]
     pub(super) fn counts(&self, op: &OpRef<'_>) -> bool {
         self.is_on && tenant_of(op).is_some() && (self.counts_all || Risk::of(op) > Risk(0))
     }
 
-    /// Does a step within what is left, if it `counts`.
+    /// Runs a step, within the remaining budget if it `counts`.
     #[inline]
     pub(super) fn run<T>(&mut self, counts: bool, step: impl FnOnce() -> T) -> Result<T, CutOff> {
         if !counts {

@@ -8,7 +8,7 @@ use cairn_store::Db;
 use super::Batch;
 
 impl Batch {
-    /// Those of them that may have a deadline; some more than once.
+    /// Returns those that may have a TTL, possibly with duplicates.
     pub(crate) fn databases_read(&self) -> Vec<Db> {
         let mut read = Vec::new();
         if self.touch == Touch::Peek {

@@ -1,5 +1,4 @@
-//! Changing who agrees: taking a node in, taking one out, and bringing to its end what an earlier
-//! leader began.
+//! Membership changes: adding a node, removing one, and completing a previous leader's change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,20 +11,20 @@ use crate::raft::consensus::Consensus;
 use crate::raft::runtime::{self, Instant};
 use crate::shard::replica::{GroupMember, Replica};
 
-/// Between two looks at how a change goes, and two tries to bring one to its end.
+/// Poll interval during a change, and retry delay for completing one.
 const RETRY: Duration = Duration::from_millis(100);
-/// A newcomer votes once its log is at most so many entries short.
+/// A learner is promoted once it lags by at most this many entries.
 const CAUGHT_UP: u64 = 1000;
-/// A newcomer votes only if it has answered so lately.
+/// A learner is promoted only if it has replied within this time.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// A newcomer that has not answered for so long is given up.
+/// A learner that is silent for this long is abandoned.
 const LOST_AFTER: Duration = Duration::from_secs(10);
-/// A newcomer that has answered and taken nothing for so long is given up too (it has no room, say),
-/// and others go first for as long again.
+/// A responsive learner without progress for this long (a full disk, say) is abandoned, and barred
+/// for the same time.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// How long taking a member out may take.
+/// Timeout for removing a member.
 const REMOVE: Duration = Duration::from_secs(10);
-/// How long the group may take to agree on where its members are.
+/// Timeout for committing address changes.
 const READDRESS: Duration = Duration::from_secs(2);
 
 /// The one change of members that is under way.
@@ -35,24 +34,24 @@ pub(super) struct Changing(parking_lot::Mutex<Changes>);
 #[derive(Debug, Default)]
 struct Changes {
     under_way: Option<Arc<Newcomer>>,
-    /// Who took nothing, and when it was given up.
+    /// Learners abandoned for lack of progress, and when.
     stuck: BTreeMap<NodeId, Instant>,
-    /// Who asks meanwhile, and was told of in the log.
+    /// Nodes that are waiting to join and were already logged.
     waiting: BTreeSet<NodeId>,
 }
 
-/// Who is being taken in; nobody in particular while another change is brought to its end.
+/// The node being added; a placeholder while an earlier change is completed.
 #[derive(Debug, Default)]
 struct Newcomer {
     node: NodeId,
     address: String,
-    /// Another node has come in its place.
+    /// Another node has taken over its address.
     is_replaced: AtomicBool,
 }
 
 impl Changing {
-    /// Begins a change; None while another is under way, which is told if this one replaces it, or
-    /// for who was given up not long before `now`.
+    /// Starts a change. Returns `None` if `node` was recently abandoned or another change is
+    /// running; that one is flagged if `node` replaces its learner.
     fn begin(&self, node: NodeId, address: &str, now: Instant) -> Option<Arc<Newcomer>> {
         let mut changes = self.0.lock();
         if let Some(other) = changes.under_way.clone() {
@@ -79,7 +78,7 @@ impl Changing {
         changes.waiting.clear();
     }
 
-    /// Others go first for a while.
+    /// Bars `node` for a while, so that others can join.
     fn note_stuck(&self, node: NodeId, now: Instant) {
         self.0.lock().stuck.insert(node, now);
     }
@@ -102,8 +101,7 @@ impl Newcomer {
     /// Waits until the learner has caught up.
     ///
     /// # Errors
-    /// Why it will not: it is gone, or takes nothing, or is replaced, or this node does not lead any
-    /// more.
+    /// It is unreachable, stalled or replaced, or this node no longer leads.
     async fn catch_up(&self, consensus: &Consensus, replica: &Weak<Replica>) -> Result<(), String> {
         let mut seen = runtime::now();
         let (mut moved, mut had) = (seen, None);
@@ -147,11 +145,12 @@ impl Newcomer {
     }
 }
 
-/// Takes nodes in: as learners until all have caught up, then as voters. Those of `leaving` that do not answer by
-/// then go in the same change, and are returned: a dead voter beside the new ones would raise the majority for nothing.
+/// Adds nodes as learners, and promotes them once all have caught up. Unreachable members of
+/// `leaving` are removed in the same change and returned, since a dead voter would only raise the
+/// quorum.
 ///
 /// # Errors
-/// The newcomer that it failed at, and why.
+/// The node that failed, and why.
 async fn take_in(
     newcomers: &[Arc<Newcomer>],
     mut leaving: BTreeSet<NodeId>,
@@ -164,7 +163,7 @@ async fn take_in(
     }
     for newcomer in newcomers {
         if let Err(why) = newcomer.catch_up(consensus, replica).await {
-            // A learner that is gone would be waited for in vain ever after.
+            // Remove the failed learner, or it would be waited for forever.
             let removed = consensus.remove(newcomer.node).await;
             let why = removed.err().map_or(why.clone(), |error| format!("{why}; {error}"));
             return Err((newcomer.node, why));
@@ -177,23 +176,23 @@ async fn take_in(
     Ok(leaving)
 }
 
-/// The end of a line about who came: for whom.
+/// Formats the replaced members as a log suffix.
 fn in_place_of(gone: &BTreeSet<NodeId>) -> String {
     let each: Vec<String> = gone.iter().map(NodeId::to_string).collect();
     if each.is_empty() { String::new() } else { format!(", in the place of {}", each.join(", ")) }
 }
 
 impl Replica {
-    /// Takes a node into the group, as the leader, in the background: first as a learner, then, when
-    /// it has caught up, as a voter. One of the same address under another id is gone for good (its
-    /// disk was wiped), and leaves with that; one that answers has moved, and what is known of its
-    /// address must change first. Says nothing of how it ended: whoever wants to be in asks again.
+    /// On the leader: adds a node in the background, as a learner and then as a voter. An
+    /// unreachable member with the same address lost its disk, and is replaced. A reachable one has
+    /// moved, and its address must be updated first. No result is reported: the joining node keeps
+    /// asking.
     pub fn admit(self: &Arc<Self>, node: NodeId, address: &str) {
         self.admit_all(&[(node, address)], BTreeSet::new());
     }
 
-    /// The same of several nodes, each with its address, which get their votes in one change. The members in `leaving`
-    /// go with that change if they do not answer.
+    /// Like [`Self::admit`], for several nodes that are promoted in one change. Unreachable members
+    /// of `leaving` are removed with it.
     pub fn admit_all(self: &Arc<Self>, nodes: &[(NodeId, &str)], mut leaving: BTreeSet<NodeId>) {
         let members = self.members();
         for (node, address) in nodes {
@@ -231,7 +230,7 @@ impl Replica {
         );
     }
 
-    /// It asks again and again.
+    /// Throttled, because the node keeps asking.
     pub(crate) fn tell_not_admitted(&self, node: NodeId, error: &dyn std::fmt::Display) {
         let text = format!("node {node} is not a voter{} yet: {error}", self.among_shards());
         if self.membership.not_admitted.is_news(self.executor.now(), &text) {
@@ -239,11 +238,10 @@ impl Replica {
         }
     }
 
-    /// Has the group agree, as the leader, on where members are reached from now on. Who is no member
-    /// any more does not become one by that.
+    /// On the leader: commits new member addresses. Never re-adds a removed member.
     ///
     /// # Errors
-    /// Why it did not: it may be tried again.
+    /// The change failed and may be retried.
     pub async fn readdress(self: &Arc<Self>, moved: Vec<(NodeId, String)>) -> Result<(), String> {
         let within = self.timeouts.allow(READDRESS, 2);
         let asked = self.ask(move |consensus| async move {
@@ -253,13 +251,12 @@ impl Replica {
         asked.await.unwrap_or_else(|| Err("the group has stopped".to_owned()))
     }
 
-    /// Takes a member out of the group for good, as the leader: it counts in no majority any more,
-    /// and comes back only as a node that joins. A leader may take itself out; it answers no read by
-    /// itself from here on, for the others elect another at any moment.
+    /// On the leader: removes a member permanently; it can return only by joining again. A leader
+    /// may remove itself, and gives up its lease then, since another may be elected at any time.
     ///
     /// # Errors
-    /// Why not: this node does not lead, or there is no such member, or those who would stay are too
-    /// few of them there, or no majority agreed in time.
+    /// This node does not lead, the member is unknown, the remaining voters lack a quorum, or the
+    /// change timed out.
     pub async fn remove(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
         let members = self.members();
         if !self.leads() {
@@ -291,11 +288,11 @@ impl Replica {
         removed
     }
 
-    /// Whether a majority of the voters that would stay without `node` is there: only they can agree
-    /// that it goes, and nothing could be agreed on any more if they were too few.
+    /// Checks that a majority of the remaining voters is healthy. Otherwise neither the removal nor
+    /// any later entry could commit.
     fn check_quorum_without(&self, node: NodeId, members: &[GroupMember]) -> Result<(), String> {
         let stay = members.iter().filter(|member| member.is_voter && member.node != node);
-        // One whose disk hangs answers on, and takes no entry.
+        // A member with a hung disk still replies, but accepts no entries.
         let last = self.status().last.map_or(0, |last| last.0);
         let follows = |member: &GroupMember| {
             member.matched.is_some_and(|matched| matched.0 + CAUGHT_UP >= last)
@@ -322,9 +319,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Brings a change of members to its end, in the background, that an earlier leader agreed on half
-    /// way: with the old ones as much as with the new. Until then two majorities are needed, one of
-    /// them perhaps of members that are gone.
+    /// Completes, in the background, a joint consensus left by a previous leader. Until then two
+    /// majorities are needed, one possibly of dead members.
     pub(super) fn end_change(self: &Arc<Self>) {
         if self.is_alone() || !self.leads() || !self.is_change_agreed_half_way() {
             return;
@@ -336,7 +332,7 @@ impl Replica {
         drop(self.ask(move |consensus| async move {
             if let Err(error) = consensus.end_change().await {
                 tracing::warn!("a change of members could not be brought to its end: {error}");
-                // Not at once again.
+                // Back off before the next attempt.
                 runtime::sleep(RETRY).await;
             }
             if let Some(replica) = weak.upgrade() {

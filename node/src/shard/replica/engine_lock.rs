@@ -1,7 +1,9 @@
-//! The lock around a replica's engine. It lets nobody in while an operation lies there half done.
+//! The lock around a replica's engine. It also blocks access while a failed operation is partly
+//! applied.
 //!
-//! A long write or trial leaves a stand-in: an engine on a pinned root with the data from before it. Clients read that
-//! meanwhile. It is put up and withdrawn under the write lock, and nobody learns of the write before it is gone.
+//! A slow write or speculative execution publishes a read snapshot: an engine on a pinned root with
+//! the earlier data, which clients read meanwhile. It is published and withdrawn under the write
+//! lock, and the write becomes observable only after that.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,18 +12,18 @@ use cairn_engine::Engine;
 use cairn_store::Pin;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Between two looks whether the engine is whole again.
+/// Poll interval while the engine is inconsistent.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
-/// An engine or its stand-in, held for reading.
+/// A read guard on the engine or its read snapshot.
 pub type DataGuard<'g> = MappedRwLockReadGuard<'g, Engine>;
 
 /// An engine and its lock.
 pub(super) struct EngineLock {
     lock: RwLock<Engine>,
     stand_in: RwLock<Option<Box<(Engine, Pin)>>>,
-    /// An operation has failed in its middle. The thread that takes it back may be another one, and a guard cannot
-    /// be handed over. This is set and cleared under the write lock.
+    /// An operation failed midway. A flag, because another thread may roll it back and guards
+    /// cannot move between threads. Changed only under the write lock.
     is_torn: AtomicBool,
 }
 
@@ -39,25 +41,25 @@ impl EngineLock {
         self.whole(|| self.lock.read())
     }
 
-    /// The same, or the stand-in.
+    /// Locks the engine for reading, or returns the read snapshot.
     #[inline]
     pub(super) fn read_data(&self) -> DataGuard<'_> {
         match self.try_read() {
             Some(engine) => RwLockReadGuard::map(engine, |engine| engine),
             None => {
-                // Readers that keep coming must not keep the stand-in from being withdrawn.
+                // Queue fairly, so that a stream of readers cannot block the snapshot's withdrawal.
                 drop(self.stand_in.read());
                 self.await_data(&|| self.lock.try_read_for(LOOK_AGAIN))
             }
         }
     }
 
-    /// The same for a caller that may hold either for reading already.
+    /// Like [`Self::read_data`], for a caller that may already hold a read guard.
     pub(super) fn read_recursive(&self) -> DataGuard<'_> {
         self.await_data(&|| self.lock.try_read_recursive_for(LOOK_AGAIN))
     }
 
-    /// The writer that a reader waits for may put up a stand-in at any time.
+    /// Polls, because the blocking writer may publish a read snapshot at any time.
     fn await_data<'g>(
         &'g self,
         wait: &dyn Fn() -> Option<RwLockReadGuard<'g, Engine>>,
@@ -77,9 +79,9 @@ impl EngineLock {
         RwLockReadGuard::try_map(stand_in, |it| it.as_ref().map(|it| &it.0)).ok()
     }
 
-    /// Has `pin` take a root of the engine, or of the stand-in.
+    /// Calls `pin` on the read snapshot, or else on the engine.
     pub(super) fn pin<T>(&self, pin: impl FnOnce(&mut Engine) -> T) -> T {
-        // Readers get in again after each wait, so that has to outlast them in the end.
+        // Readers get in after each timeout, so the wait must grow to outlast them.
         let mut wait = LOOK_AGAIN;
         loop {
             if let Some(stand_in) = &mut *self.stand_in.write() {
@@ -92,13 +94,13 @@ impl EngineLock {
         }
     }
 
-    /// Puts up a stand-in for the engine as it is now, outside of a trial.
+    /// Publishes a read snapshot of the engine. Not allowed during speculative execution.
     pub(super) fn put_up_stand_in(&self, engine: &mut Engine) {
         let stand_in = Box::new(engine.stand_in());
         *self.stand_in.write() = Some(stand_in);
     }
 
-    /// Withdraws it once its readers are done. The caller holds the write lock.
+    /// Withdraws the read snapshot once its readers are done. The caller holds the write lock.
     pub(super) fn withdraw_stand_in(&self) {
         *self.stand_in.write() = None;
     }

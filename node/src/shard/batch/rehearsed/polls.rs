@@ -1,5 +1,5 @@
-//! A batch of [polls](cairn_engine::may_be_poll). If its trial changes nothing, it is answered like scripts that wrote
-//! nothing.
+//! A batch of [polls](cairn_engine::may_be_poll). If speculative execution changes nothing, it is
+//! answered without a log entry.
 
 use std::iter;
 use std::mem;
@@ -16,7 +16,8 @@ use crate::shard::batch::{Batch, Source, Step};
 use crate::shard::room::leaves;
 use crate::shard::waiters::hand_over::HandOver;
 
-/// The most [effort](Engine::effort) that is spent on the trial of one batch: some hundred microseconds.
+/// Maximum [effort](Engine::effort) for one batch's speculative execution: a few hundred
+/// microseconds.
 const EFFORT_BYTES_MAX: u64 = 256 << 10;
 
 impl Batch {
@@ -31,14 +32,14 @@ impl Batch {
             && (self.touch == Touch::Use || !self.logs_reads && !self.has_transaction())
     }
 
-    /// Executes its operations in the trial that is under way. True if none has changed anything: then it has no
-    /// operations any more and knows its replies, until [`Batch::unrehearse`].
+    /// Executes its operations speculatively. Returns true if nothing changed; the batch then holds
+    /// only recorded replies, until [`Batch::unrehearse`].
     pub(crate) fn rehearse_polls(&mut self, engine: &mut Engine, at: At, version: u16) -> bool {
         let mut told = mem::take(&mut self.told);
         let mut effort_bytes = 0;
         let is_unchanged = operations(&self.writes).flatten().all(|op| {
             effort_bytes = engine.effort(&op).saturating_add(effort_bytes);
-            // A retry has to leave a receipt, or a delayed earlier attempt could still be executed.
+            // A retry must leave a dedup record, or a delayed earlier attempt could still execute.
             let needs_receipt = op.once().is_some_and(|once| {
                 once.is_binding || !engine.is_first(&once, &at).unwrap_or(false)
             });
@@ -84,7 +85,7 @@ impl Batch {
         }
         let from = replies.len();
         for part in parts().chain(iter::once(*op).filter(|_| body.is_none())) {
-            // The usual path meets the same failure, and deals with it.
+            // The normal path hits the same failure and handles it.
             if !rehearsal
                 .poll(engine, &part, &mut Writer::new(replies, self.proto))
                 .unwrap_or(false)
@@ -98,7 +99,7 @@ impl Batch {
         true
     }
 
-    /// Takes back [`Batch::rehearse_polls`] and the replies that were made of it.
+    /// Undoes [`Batch::rehearse_polls`] and discards its replies.
     pub(crate) fn unanswer_polls(&mut self) {
         self.unrehearse();
         self.unanswer();
@@ -114,7 +115,7 @@ impl Batch {
         }
     }
 
-    /// Executes that attempt in the trial that is under way. True if it has found and changed nothing.
+    /// Executes that attempt speculatively. Returns true if it found and changed nothing.
     pub(crate) fn rehearse_attempt(&self, engine: &mut Engine, at: At, version: u16) -> bool {
         let Some(attempt) = self.first_attempt() else { return false };
         let (op, mut reply) = (attempt.waiter.tried(), Vec::new());
