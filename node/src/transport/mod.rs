@@ -1,20 +1,21 @@
-//! From node to node: a [`Call`] goes to a peer, its reply comes back or an error that says what
-//! may have happened.
+//! Node-to-node RPC. A [`Call`] yields the peer's reply, or an error that says whether it may have
+//! been executed.
 //!
-//! [`Transport`] is what the rooms above use; [`quic`] is the real one, with the proofs of [`tls`];
-//! [`mem`] is the twin for tests and simulation, in one process, driven from outside. What a call means
-//! is the business of the rooms above: `cluster` gives a [`Handler`] for those that arrive.
+//! Higher layers use [`Transport`]. [`quic`] is the production implementation, authenticated by
+//! [`tls`]. [`mem`] is an in-process, externally driven one for tests and simulation. The transport
+//! does not interpret calls: `cluster` provides a [`Handler`] for incoming ones.
 //!
-//! What is promised, by every implementation:
-//! - The handler is told who asks by the connection's proof, never by the message's claim.
-//! - A call is delivered at most once by its sender, in no particular order; calls of one class do
-//!   not wait for those of another. (The twin may be told to deliver twice, as a network that
-//!   loses a reply makes its user do.)
-//! - Dropping the future of a call gives it up; it may still be delivered.
-//! - Nothing blocks, nothing waits without a bound: every call has a deadline, and a peer with too
-//!   much on its way refuses more at once.
+//! Every implementation guarantees:
 //!
-//! Imports `ops` and the protocol; never `raft` or the rooms above.
+//! - The handler gets the sender's identity from the authenticated connection, never from the
+//!   message.
+//! - A call is delivered at most once, in no particular order. Classes do not block each other.
+//!   (The in-memory transport can deliver twice, to model a retry after a lost reply.)
+//! - Dropping a call's future cancels it, but it may still be delivered.
+//! - Nothing blocks or waits without bound. Every call has a deadline, and calls fail immediately
+//!   when too much is in flight to a peer.
+//!
+//! Depends on `ops` and the protocol, never on `raft` or higher layers.
 
 pub mod mem;
 mod pem;
@@ -32,25 +33,24 @@ use cairn_protocol::cluster::wire::WireError;
 use cairn_protocol::cluster::{EnvelopeError, Reply, Request};
 use cairn_protocol::ids::{ClusterId, NodeId, ShardId};
 
-/// A future that is owned by whoever waits for it.
+/// An owned, boxed future.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
 
-/// What a call is about: each class has a connection of its own to each peer, so that none waits
-/// behind the bytes of another.
+/// Traffic class. Each class has its own connection to each peer, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Class {
     /// Entries, votes, forwarded commands.
     Replication,
-    /// Small, and of use only at once: heartbeats.
+    /// Small and latency-sensitive: heartbeats.
     Heartbeat,
-    /// Bulk: snapshots, long replies.
+    /// Bulk data: snapshots and large replies.
     Snapshot,
-    /// What clients publish. Only for peers whose Hello has
+    /// Pub/sub messages. Only for peers whose Hello has
     /// [`CARRIES_MESSAGES`](cairn_protocol::cluster::envelope::CARRIES_MESSAGES).
     Messages,
 }
 
-/// How many classes there are.
+/// Number of traffic classes.
 pub const CLASSES: usize = 4;
 
 impl Class {
@@ -58,7 +58,7 @@ impl Class {
     pub const ALL: [Class; CLASSES] =
         [Class::Replication, Class::Heartbeat, Class::Snapshot, Class::Messages];
 
-    /// The number by which a Hello names it.
+    /// Returns the class's wire number in a Hello.
     pub fn number(self) -> u8 {
         match self {
             Class::Replication => 1,
@@ -68,17 +68,17 @@ impl Class {
         }
     }
 
-    /// Its place in [`Class::ALL`].
+    /// Returns the index in [`Class::ALL`].
     pub fn index(self) -> usize {
         usize::from(self.number() - 1)
     }
 
-    /// The class of that number.
+    /// Returns the class with this wire number.
     pub fn from_number(number: u8) -> Option<Class> {
         Class::ALL.into_iter().find(|class| class.number() == number)
     }
 
-    /// As INFO and the log print it.
+    /// Returns the name used in INFO and logs.
     pub fn name(self) -> &'static str {
         match self {
             Class::Replication => "replication",
@@ -89,18 +89,18 @@ impl Class {
     }
 }
 
-/// A request on its way to a peer.
+/// An outgoing request.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The peer, which must have been added by [`Transport::set_peer`].
     pub to: NodeId,
-    /// What it is about.
+    /// The traffic class.
     pub class: Class,
     /// The shard it concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
     /// The request.
     pub request: Request,
-    /// After this long it is given up with [`CallError::Timeout`].
+    /// Time after which the call fails with [`CallError::Timeout`].
     pub deadline: Duration,
 }
 
@@ -110,57 +110,57 @@ pub enum CallError {
     /// Not delivered: there is no connection to the peer, and the next attempt is not due yet.
     /// (openraft backs off on this one.)
     Unreachable {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
-        /// Why there is none.
+        /// Why there is no connection.
         why: String,
     },
     /// The connection broke after the request was sent, or in the middle of it: it may have been
     /// executed.
     Broken {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
-        /// What broke it.
+        /// The cause.
         why: String,
     },
     /// The deadline passed: it may have been executed, or may yet be.
     Timeout {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
         /// The deadline.
         after: Duration,
     },
     /// Not executed: the peer refused it, and says why.
     Refused {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
-        /// Its answer.
+        /// The peer's refusal.
         refused: Refused,
     },
-    /// Not delivered: too much is on its way to this peer already.
+    /// Not delivered: too much is already in flight to this peer.
     Full {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
     },
-    /// Not delivered: longer than a message may be.
+    /// Not delivered: the message exceeds the size limit.
     TooLong {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
-        /// What is too long.
+        /// The limit that was exceeded.
         why: String,
     },
-    /// The peer answered with what is no reply to this request: a fault of one of the two.
+    /// The peer's reply does not match the request: a bug on one side.
     BadReply {
-        /// Whom it was for.
+        /// The target node.
         to: NodeId,
-        /// What is wrong with it.
+        /// Why the reply is invalid.
         why: String,
     },
 }
 
 impl CallError {
-    /// Whether the peer may have executed the request: then only what is idempotent may be sent
-    /// again.
+    /// Returns whether the peer may have executed the request. If so, only idempotent requests may
+    /// be retried.
     pub fn may_be_executed(&self) -> bool {
         match self {
             Self::Broken { .. } | Self::Timeout { .. } | Self::BadReply { .. } => true,
@@ -190,21 +190,21 @@ impl fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// A request that arrived.
+/// An incoming request.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Who asks, as the connection proved.
+    /// The authenticated sender.
     pub from: NodeId,
     /// The shard it concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
-    /// The request, never a Hello: that one the transport answers.
+    /// The request. Never a Hello, which the transport answers itself.
     pub request: Request,
 }
 
-/// What answers the requests that arrive. It is called on the transport's runtime; a handler that
-/// has much to do hands it on. Its future runs to its end even when the asker gives up.
+/// Handles incoming requests. It runs on the transport's runtime and should offload heavy work. Its
+/// future runs to completion even if the caller cancels.
 pub trait Handler: Send + Sync + 'static {
-    /// The reply, of the request's kind, or why there is none.
+    /// Returns a reply of the request's kind, or a refusal.
     fn handle(&self, incoming: Incoming) -> BoxFuture<Result<Reply, Refused>>;
 }
 
@@ -226,22 +226,22 @@ pub fn refused(code: RefusedCode, text: impl Into<String>) -> Refused {
     Refused { code, text }
 }
 
-/// How a connection to a peer stands.
+/// State of a connection to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkState {
     /// Nothing was sent to it yet.
     #[default]
     Idle,
-    /// Being made for the first time, or again.
+    /// Connecting or reconnecting.
     Connecting,
-    /// The peer has proved itself.
+    /// The peer is authenticated.
     Connected,
-    /// Failed; tried again after a pause that grows, or once the peer comes by itself.
+    /// Failed. Retried with growing backoff, or as soon as the peer connects to this node.
     BackingOff,
 }
 
 impl LinkState {
-    /// As INFO prints it.
+    /// Returns the name used in INFO.
     pub fn name(self) -> &'static str {
         match self {
             LinkState::Idle => "idle",
@@ -252,10 +252,10 @@ impl LinkState {
     }
 }
 
-/// One class's connection to a peer, in numbers.
+/// Statistics of one class's connection to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// How it stands.
+    /// The connection state.
     pub state: LinkState,
     /// Round trip, as the connection estimates it, in microseconds; 0 if unknown.
     pub rtt_us: u64,
@@ -265,7 +265,7 @@ pub struct LinkStatus {
     pub received_bytes: u64,
     /// Requests sent.
     pub calls: u64,
-    /// Those without a reply.
+    /// Requests that got no reply.
     pub failed_calls: u64,
     /// Requests waiting for their reply.
     pub waiting_calls: u64,
@@ -278,36 +278,36 @@ pub struct LinkStatus {
 /// A peer, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Who.
+    /// The peer's id.
     pub node: NodeId,
     /// HOST:PORT it is dialled at.
     pub address: String,
-    /// What its last Hello said; None until it has spoken.
+    /// The peer's last Hello, if any.
     pub hello: Option<Hello>,
     /// By class, in the order of [`Class::ALL`].
     pub links: [LinkStatus; CLASSES],
 }
 
-/// What was turned away, whoever it came from.
+/// Counts of rejected connections and messages, from all sources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RefusedCounts {
     /// Connections that never finished their handshake.
     pub handshakes: u64,
-    /// Certificates that did not prove a node of this cluster.
+    /// Certificates that did not authenticate a node of this cluster.
     pub certificates: u64,
-    /// Another version of the wire.
+    /// Wire version mismatches.
     pub versions: u64,
-    /// Another cluster.
+    /// Cluster id mismatches.
     pub clusters: u64,
-    /// Claims of another identity than was proved, and messages for others.
+    /// Messages whose sender is not the authenticated peer, or that are addressed to another node.
     pub identities: u64,
-    /// Bytes that were no message.
+    /// Malformed messages.
     pub malformed: u64,
-    /// Above a bound: connections, requests or bytes at once.
+    /// Rejections due to a limit on concurrent connections, requests or bytes.
     pub busy: u64,
 }
 
-/// Counts a message that was refused, and says under which code.
+/// Counts a rejected message and returns its refusal code.
 fn count_refused(counts: &mut RefusedCounts, error: &WireError) -> RefusedCode {
     let (count, code) = match error {
         WireError::Envelope(EnvelopeError::Version { .. } | EnvelopeError::Features { .. }) => {
@@ -325,37 +325,35 @@ fn count_refused(counts: &mut RefusedCounts, error: &WireError) -> RefusedCode {
     code
 }
 
-/// A node's way to its peers. Cheap to share; every method may be called from any thread.
+/// A node's connections to its peers. Cheap to share and thread-safe.
 pub trait Transport: Send + Sync + 'static {
     /// This node.
     fn node(&self) -> NodeId;
 
-    /// Gives what answers requests from now on. Until then, and after [`Transport::close`], they are
+    /// Installs the request handler. Before this call and after [`Transport::close`], requests are
     /// refused as unavailable.
     fn serve(&self, handler: Arc<dyn Handler>);
 
-    /// Says of which cluster this node is, once one is born or it has joined one.
+    /// Sets the cluster id once the node has bootstrapped or joined a cluster.
     fn set_cluster(&self, cluster: ClusterId);
 
-    /// Adds a peer, or changes where it is reached: HOST:PORT of its peer port. Returns at once;
-    /// the first call connects. A peer that has proved itself and says that it is reached elsewhere
-    /// is looked for there first.
+    /// Adds a peer or updates its peer address (HOST:PORT). Returns immediately: the first call
+    /// connects. If an authenticated peer advertises a different address, that one is tried first.
     fn set_peer(&self, node: NodeId, address: &str);
 
-    /// Forgets a peer and closes the connections to it: calls on their way end as broken, later
-    /// ones are unreachable. What it sends is still handed to the handler if it proves itself: who
-    /// may say what in a group is the group's to know, and a new member hears from its leader
-    /// before it knows of it.
+    /// Removes a peer and closes its connections. In-flight calls fail as broken, later ones as
+    /// unreachable. Its authenticated requests still reach the handler: authorization is up to the
+    /// Raft group, and a new member hears from its leader before it knows that node.
     fn remove_peer(&self, node: NodeId);
 
-    /// Sends a request and waits for its reply. Any executor may poll it: what it needs of a runtime
-    /// happens on the transport's own threads (the twin asks its scheduler). Nothing is sent before
-    /// it is polled for the first time.
+    /// Sends a request and waits for the reply. Any executor may poll the future: runtime work
+    /// happens on the transport's threads, or the in-memory transport's scheduler. Nothing is sent
+    /// before the first poll.
     fn call(&self, call: Call) -> BoxFuture<Result<Reply, CallError>>;
 
-    /// Asks whoever is at HOST:PORT, a node of this cluster or one that may join it: for
-    /// [`Request::Introduce`], [`Request::Found`] and [`Request::Join`], whose answers say who it
-    /// is. Also returns who answered, as its connection proved.
+    /// Sends a request to the node at HOST:PORT, whose id is not yet known. For
+    /// [`Request::Introduce`], [`Request::Found`] and [`Request::Join`]. Returns the responder's
+    /// authenticated id with the reply.
     fn ask_address(
         &self,
         address: &str,
@@ -372,20 +370,21 @@ pub trait Transport: Send + Sync + 'static {
         peer.and_then(|peer| peer.hello).is_some_and(|hello| hello.features & feature != 0)
     }
 
-    /// HOST:PORT at which clients are to reach a node, this one or a peer, where it says so.
+    /// Returns the client address (HOST:PORT) advertised by this node or a peer, if any.
     fn client_address(&self, _node: NodeId) -> Option<String> {
         None
     }
 
-    /// What was turned away.
+    /// Returns the rejection counters.
     fn refused(&self) -> RefusedCounts;
 
-    /// For how many days more others will believe this node's certificate; None if that does not end.
+    /// Returns the days until this node's certificate expires, or `None` if it does not.
     fn certificate_days(&self) -> Option<u64> {
         None
     }
 
-    /// Closes all connections, telling the peers, and takes no more: calls are unreachable.
+    /// Closes all connections, notifying the peers, and stops accepting. Later calls fail as
+    /// unreachable.
     fn close(&self) -> BoxFuture<()>;
 }
 
@@ -395,7 +394,7 @@ impl fmt::Debug for dyn Transport {
     }
 }
 
-/// What a transport is shared as.
+/// A shared handle to a transport.
 pub type SharedTransport = Arc<dyn Transport>;
 
 #[cfg(test)]

@@ -105,13 +105,13 @@ impl EngineLock {
         *self.stand_in.write() = None;
     }
 
-    /// The engine itself, without a wait.
+    /// Tries to lock the engine itself, without blocking.
     #[inline]
     pub(super) fn try_read(&self) -> Option<RwLockReadGuard<'_, Engine>> {
         self.lock.try_read().filter(|_| !self.is_torn.load(Ordering::Relaxed))
     }
 
-    /// The same or the stand-in. It does not give way to a writer that waits.
+    /// Tries the engine, then the read snapshot. Does not yield to a waiting writer.
     pub(super) fn try_read_recursive(&self) -> Option<DataGuard<'_>> {
         let engine =
             self.lock.try_read_recursive().filter(|_| !self.is_torn.load(Ordering::Relaxed));
@@ -120,7 +120,7 @@ impl EngineLock {
             .or_else(|| self.stand_in())
     }
 
-    /// Whether a reader gets in within that time.
+    /// Whether a read lock can be acquired within `time`.
     pub(super) fn is_free_within(&self, time: Duration) -> bool {
         self.lock.try_read_for(time).is_some()
     }
@@ -142,12 +142,12 @@ impl EngineLock {
         }
     }
 
-    /// Keeps all out until [`mend`](Self::mend) is done. The caller holds the write lock.
+    /// Blocks all access until [`mend`](Self::mend) has run. The caller holds the write lock.
     pub(super) fn tear(&self) {
         self.is_torn.store(true, Ordering::Relaxed);
     }
 
-    /// Has the engine made whole again, and lets the others in.
+    /// Restores the engine's consistency and unblocks access.
     pub(super) fn mend(&self, mend: impl FnOnce(&mut Engine)) {
         let mut engine = self.lock.write();
         mend(&mut engine);

@@ -1,5 +1,4 @@
-//! The pace at which writers fill the pool's epochs: when a commit is due, and when writers wait for one,
-//! so that a restart replays two epochs at most.
+//! Checkpoint scheduling and write backpressure, so that a restart replays at most two epochs.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,15 +8,15 @@ use parking_lot::Mutex;
 
 use crate::ops::clock;
 
-/// How much an epoch holds, or may.
+/// The contents of an epoch, or its limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EpochSize {
-    /// Operations, ...
+    /// Number of operations.
     pub ops: u64,
-    /// ... and their bytes, which the log keeps until two commits later.
+    /// Their size. The log keeps them for two more checkpoints.
     pub bytes: u64,
-    /// Bytes of blocks that they left dead, which stay so until two commits later. What is written again in the
-    /// same epoch leaves none.
+    /// Bytes of the blocks they replaced, which are freed two checkpoints later. Rewrites within
+    /// one epoch add none.
     pub dead_bytes: u64,
     /// The time that it took to apply them, which a replay takes again. One indexed write costs as much as hundreds
     /// of plain ones.
@@ -30,23 +29,23 @@ impl EpochSize {
     }
 }
 
-/// How far writers are ahead of the pool's commits.
+/// How far writers are ahead of the pool's checkpoints.
 #[derive(Default)]
 pub(super) struct EpochPace {
-    /// Sums of all that was applied since the start, as [`EpochSize::each`] has it.
+    /// Totals applied since the start, in the order of [`EpochSize::each`].
     applied: [AtomicU64; 4],
-    /// Where that stood when the last epoch was sealed.
+    /// The totals when the last epoch was sealed.
     sealed: [AtomicU64; 4],
     /// A sealed epoch is being made durable.
     is_committing: AtomicBool,
-    /// Writers wait for a commit: they are a whole epoch ahead of it, or lack room.
+    /// Writers wait for a checkpoint: they are a whole epoch ahead, or out of space.
     is_paused: AtomicBool,
-    /// Since when, for the statistics alone.
+    /// Start of the pause, for statistics only.
     paused_at: Mutex<Option<Instant>>,
     epoch: OnceLock<Epoch>,
 }
 
-/// How much an epoch may hold, and whom to tell when it is full.
+/// An epoch's limits, and the callback that requests a checkpoint.
 struct Epoch {
     size: Mutex<EpochSize>,
     hurry: Box<dyn Fn() + Send + Sync>,
@@ -55,11 +54,11 @@ struct Epoch {
 impl EpochPace {
     /// Calls `hurry` from now on when an epoch has reached `size`. To be called once, before the first write.
     pub(super) fn begin(&self, size: EpochSize, hurry: Box<dyn Fn() + Send + Sync>) {
-        // A second pace would be a mistake in the composition root; the first one stays.
+        // A second call would be a wiring bug; the first value stays.
         let _ = self.epoch.set(Epoch { size: size.into(), hurry });
     }
 
-    /// Whether somebody commits the pool.
+    /// Whether a checkpointer is attached.
     pub(super) fn has_begun(&self) -> bool {
         self.epoch.get().is_some()
     }
@@ -71,7 +70,7 @@ impl EpochPace {
         }
     }
 
-    /// Has the pool committed without waiting for the epoch's time.
+    /// Requests an immediate checkpoint.
     pub(super) fn hurry(&self) {
         if let Some(epoch) = self.epoch.get() {
             (epoch.hurry)();
@@ -88,18 +87,18 @@ impl EpochPace {
         self.applied[1].load(Ordering::Relaxed)
     }
 
-    /// Has writers wait for a commit.
+    /// Pauses writers until a checkpoint.
     pub(super) fn pause(&self) {
         self.paused_at.lock().get_or_insert_with(clock::now);
         self.is_paused.store(true, Ordering::SeqCst);
     }
 
-    /// Whether writers wait for a commit.
+    /// Whether writers wait for a checkpoint.
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::SeqCst)
     }
 
-    /// Lets writers go on; says for how many nanoseconds they have waited, if they have.
+    /// Resumes writers. Returns the pause in nanoseconds, if there was one.
     pub(super) fn resume(&self) -> Option<u64> {
         let paused_at = self.paused_at.lock().take();
         self.is_paused
@@ -107,7 +106,7 @@ impl EpochPace {
             .then(|| paused_at.map_or(0, clock::nanos_since))
     }
 
-    /// An epoch was sealed, and is being made durable from here on.
+    /// Records that an epoch was sealed and its checkpoint has started.
     pub(super) fn note_sealed(&self) {
         self.is_committing.store(true, Ordering::SeqCst);
         for (sealed, applied) in self.sealed.iter().zip(&self.applied) {
@@ -115,18 +114,18 @@ impl EpochPace {
         }
     }
 
-    /// The commit is over.
+    /// Records the end of the checkpoint.
     pub(super) fn note_committed(&self) {
         self.is_committing.store(false, Ordering::SeqCst);
     }
 
-    /// Counts what was applied, and has the pool committed when an epoch is full or space is short.
-    /// Whoever is a whole epoch ahead of the commit waits; whoever finds space `tight` waits too, for what
-    /// has died comes back with a commit.
+    /// Counts applied work, and requests a checkpoint when the epoch is full or space is `tight`.
+    /// Pauses writers if they are a whole epoch ahead, or if space is tight, since a checkpoint
+    /// frees dead blocks.
     pub(super) fn note_applied(&self, more: EpochSize, tight: bool) {
         let mut holds = [0; 4];
         for (at, more) in more.each().into_iter().enumerate() {
-            // Only who applies comes here, one at a time: plain loads and stores do.
+            // Only the applying thread writes these, so no read-modify-write is needed.
             let applied = self.applied[at].load(Ordering::Relaxed) + more;
             self.applied[at].store(applied, Ordering::Relaxed);
             holds[at] = applied - self.sealed[at].load(Ordering::Relaxed);
@@ -136,7 +135,7 @@ impl EpochPace {
         let epochs = holds.into_iter().zip(most).map(|(has, most)| has / most.max(1));
         let epochs = epochs.max().unwrap_or_default();
         if tight || epochs >= 2 {
-            // Before the word to commit, so that the commit's end finds the pause.
+            // Pause before the request, so that the checkpoint's end sees the pause.
             self.pause();
         }
         if tight || epochs >= 1 && !self.is_committing.load(Ordering::SeqCst) {
@@ -145,7 +144,7 @@ impl EpochPace {
         if epochs >= 1 {
             self.pause();
             if !self.is_committing.load(Ordering::SeqCst) {
-                // The commit ended in between, and whoever ended it may have seen no pause.
+                // The checkpoint ended in between, and may have missed the pause.
                 (epoch.hurry)();
             }
         }

@@ -1,8 +1,7 @@
-//! What happens to keys of a shard, kept for nodes that have no replica of it and want to tell their clients.
+//! A buffer of a shard's key events, for nodes without a replica that must notify their clients.
 //!
-//! Such a node reads it from the leader. All replicas keep the same, in the order of the log, from when the node
-//! has told them: so it goes on with the next leader where the last one was silenced. While no node wants to know,
-//! nothing is kept.
+//! Such a node reads from the leader. Once it has subscribed, all replicas retain the same events
+//! in log order, so it can resume at the next leader. Nothing is retained without subscribers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -19,79 +18,79 @@ use tokio::sync::futures::Notified;
 use super::Replica;
 use crate::raft::runtime::Instant;
 
-/// Bytes that are kept for whoever reads them late; beyond that the oldest are dropped.
+/// Buffer limit. Beyond it the oldest events are dropped.
 const KEPT_BYTES_MAX: usize = 16 << 20;
-/// What is told at once, and the rest of the entry at its end.
+/// Target page size. A page always ends with a complete entry.
 const PAGE_BYTES: usize = 1 << 20;
-/// For a node that has not been heard for so long nothing is kept any more.
+/// A reader is dropped after this much silence.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What has happened lately, and who reads it.
+/// Recent events and their readers.
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     state: Mutex<State>,
-    /// Rings when there is more.
+    /// Notified on new events.
     news: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// What this node's own clients want to be told.
+    /// The event classes that local clients subscribe to.
     own: EventClasses,
     readers: BTreeMap<NodeId, Reader>,
-    /// For each kind that somebody reads, by its bit: the entry behind which all of it is kept.
+    /// For each event class, by bit: the entry after which the buffer is complete.
     since: [LogIndex; 32],
     kept: VecDeque<Noted>,
     bytes: usize,
-    /// All of this entry has been kept, and of those before it.
+    /// The last entry whose events are all buffered.
     whole: LogIndex,
 }
 
-/// What was known of a node that reads the feed.
+/// How a poll relates to the reader's previous subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// It reads the same as before.
+    /// The same event classes.
     Same,
-    /// It read other kinds of events.
+    /// Different event classes.
     Other,
-    /// Nothing, and so nothing was kept for it.
+    /// A new reader, for which nothing was retained.
     New,
 }
 
-/// A node that reads it.
+/// A subscribed node.
 #[derive(Debug)]
 struct Reader {
     classes: EventClasses,
-    /// It has all up to this entry.
+    /// The last entry that it has received.
     upto: LogIndex,
     heard: Instant,
 }
 
 impl State {
-    /// What any other node wants to be told.
+    /// Returns the union of the readers' event classes.
     fn read_classes(&self) -> EventClasses {
         self.readers.values().fold(EventClasses::NONE, |all, reader| all.or(reader.classes))
     }
 
-    /// Has the engine take note of what anybody wants to be told, and of nothing else.
+    /// Makes the engine record exactly the subscribed classes.
     fn listen(&self, engine: &Engine) {
-        // What scripts publish it notes anyway.
+        // Messages published by scripts are always recorded.
         let wanted = self.own.or(self.read_classes()).without(EventClasses::PUBLISHED);
         engine.watches().listen(wanted);
     }
 
-    /// The entry behind which all of these kinds is kept.
+    /// Returns the entry after which the buffer is complete for `classes`.
     fn since(&self, classes: EventClasses) -> LogIndex {
         let since = bits(classes).map(|bit| self.since[bit]);
         since.max().unwrap_or_default()
     }
 
-    /// Takes note that some of what these entries did is not kept.
+    /// Records a gap in the events up to `upto`.
     fn note_lost(&mut self, upto: LogIndex) {
         self.since.iter_mut().for_each(|since| *since = upto.max(*since));
     }
 
-    /// Drops what all have, and the oldest where it is too much.
+    /// Drops events that all readers have, and the oldest ones above the limit.
     fn trim(&mut self) {
         let read =
             self.readers.values().map(|reader| reader.upto).min().unwrap_or(LogIndex(u64::MAX));
@@ -108,7 +107,7 @@ impl State {
         }
     }
 
-    /// What is told to a node that knows all up to `upto`.
+    /// Encodes the page of events after `upto`.
     fn page(&self, classes: EventClasses, upto: LogIndex) -> Vec<u8> {
         let (mut items, mut told) = (Vec::new(), upto.max(self.whole));
         let first = self.kept.partition_point(|noted| noted.index <= upto);
@@ -147,7 +146,7 @@ fn encode(noted: &Noted, out: &mut Vec<u8>) {
     Item { what, class: noted.class.bits(), index: noted.index, name, rest }.encode(out);
 }
 
-/// What another node's replica has noted.
+/// Decodes an event from another node's feed.
 pub fn decode(item: &Item<'_>) -> Noted {
     let what = match item.what {
         What::Event(db) => {
@@ -170,7 +169,7 @@ pub fn decode(item: &Item<'_>) -> Noted {
 }
 
 impl Replica {
-    /// Has what clients of this node want to be told noted from now on, beside what other nodes want.
+    /// Sets the event classes that local clients subscribe to.
     pub fn listen(&self, own: EventClasses) {
         let engine = self.read();
         let mut state = self.feed.state.lock();
@@ -178,18 +177,18 @@ impl Replica {
         state.listen(&engine);
     }
 
-    /// What clients of this node want to be told.
+    /// Returns the event classes that local clients subscribe to.
     pub fn listened(&self) -> EventClasses {
         self.feed.state.lock().own
     }
 
-    /// The last entry of which not all is noted by who begins now.
+    /// Returns the last entry whose events a new subscription would partly miss.
     fn half_noted(&self, engine: &Engine) -> LogIndex {
         let (_, applied) = engine.store().applied();
         if self.progress.is_halfway.load(Ordering::Relaxed) { applied.next() } else { applied }
     }
 
-    /// Takes note that a node reads the feed, and knows all up to `upto`.
+    /// Registers or refreshes a reader that has received all events up to `upto`.
     pub(crate) fn note_reader(
         &self,
         node: NodeId,
@@ -215,13 +214,13 @@ impl Replica {
         if is_new { Reading::New } else { Reading::Other }
     }
 
-    /// What is told next to a node that knows all up to `upto`; None: it begins now.
+    /// Returns the page after `upto`; `None` starts from now.
     pub(crate) fn feed_page(&self, classes: EventClasses, upto: Option<LogIndex>) -> Vec<u8> {
         let upto = upto.unwrap_or_else(|| self.applied());
         self.feed.state.lock().page(classes, upto)
     }
 
-    /// Whether there is something for a node that knows all up to `upto`.
+    /// Whether there are events of `classes` after `upto`.
     pub(crate) fn has_news(&self, classes: EventClasses, upto: LogIndex) -> bool {
         let state = self.feed.state.lock();
         let first = state.kept.partition_point(|noted| noted.index <= upto);
@@ -229,18 +228,18 @@ impl Replica {
         news.any(|noted| classes.contains(noted.class))
     }
 
-    /// Ends once there is more to be told than when this was called.
+    /// Completes when new events are buffered.
     pub(crate) fn news(&self) -> Notified<'_> {
         self.feed.news.notified()
     }
 
-    /// Takes what `events`, those of this replica, tell, for this node's clients; keeps it for other nodes.
+    /// Drains this replica's `events` for local clients, and buffers them for other nodes.
     pub fn take_happened(&self, events: &Events) -> Happened {
         let is_read = !self.feed.state.lock().readers.is_empty();
-        // What these entries did has been told by now.
+        // All events of these entries have been emitted.
         let whole = if is_read { self.read().store().applied().1 } else { self.applied() };
         let mut state = self.feed.state.lock();
-        // Under the lock, so that nothing is taken unseen by who begins to read meanwhile.
+        // Under the lock, so that a concurrent new reader misses nothing.
         let happened = events.take();
         if state.readers.is_empty() {
             return happened;
@@ -260,13 +259,14 @@ impl Replica {
         happened
     }
 
-    /// Whether the end of an entry has yet to be kept: nobody rings when nothing more happens in it.
+    /// Whether the last buffered entry is not yet marked complete. Its end triggers no
+    /// notification.
     pub fn feed_is_behind(&self) -> bool {
         let state = self.feed.state.lock();
         state.kept.back().is_some_and(|last| last.index > state.whole)
     }
 
-    /// Keeps nothing more for nodes that have been silent for long.
+    /// Drops readers that have been silent for too long.
     pub fn forget_silent_readers(&self) {
         let now = self.executor.now();
         let is_silent = |reader: &Reader| now - reader.heard > SILENCE_MAX;
@@ -304,7 +304,7 @@ mod tests {
         state
     }
 
-    /// The entries that a page tells of, and up to which it does.
+    /// Returns the entry indexes in a page, and the last entry that it covers.
     fn told(state: &State, classes: EventClasses, upto: u64) -> (Vec<u64>, u64) {
         let page = state.page(classes, LogIndex(upto));
         let page = Page::decode(&page).expect("well-formed");

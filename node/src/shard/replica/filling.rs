@@ -1,35 +1,35 @@
-//! A replica that its group has yet to fill.
+//! The initial sync of a new replica.
 //!
-//! Its node may have had a part in the same group before, and left it. The log that the replica is sent begins
-//! with who was in the group then: for a while it would take itself for a voter, even for the only one, and
-//! lead a group of its own. So it does not campaign before it has all that was agreed when it first heard of
-//! that. A note beside the pool says so across restarts. It goes before the leader hears that the replica has
-//! come so far, and so before anybody counts on its vote.
+//! Its node may have been in the same group before. The log that it receives then starts with that
+//! old membership, so for a while it could take itself for a voter, even the only one, and lead a
+//! separate group. It therefore does not campaign until it has all entries up to the first commit
+//! index it received. A marker file preserves this across restarts. The marker is removed before
+//! that progress is acknowledged, and so before the replica's vote is needed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::shard::replica::Replica;
 
-/// Whether a replica has yet to be filled, and how far.
+/// The state of a replica's initial sync.
 #[derive(Debug, Default)]
 pub(super) struct Filling {
     is_on: AtomicBool,
-    /// What was agreed when it first heard of that; 0 before.
+    /// The first commit index received; 0 until then.
     upto: AtomicU64,
 }
 
 impl Filling {
-    /// As it is at a start.
+    /// Creates the state at startup.
     pub fn new(is_on: bool) -> Filling {
         Filling { is_on: is_on.into(), upto: AtomicU64::new(0) }
     }
 
-    /// Whether it is under way.
+    /// Whether the initial sync is in progress.
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// Whether it ends with the entry `last`, where a leader has said that all up to `agreed` is agreed.
+    /// Whether a log that ends at `last` completes the sync. `agreed` is the leader's commit index.
     fn ends_with(&self, agreed: u64, last: u64) -> bool {
         let first = self.upto.compare_exchange(0, agreed, Ordering::AcqRel, Ordering::Acquire);
         last >= first.map_or_else(|upto| upto, |_| agreed)
@@ -37,8 +37,8 @@ impl Filling {
 }
 
 impl Replica {
-    /// Takes note of what a leader said that this node follows. `is_whole`: it has agreed on something itself,
-    /// and so knows all that was agreed before it.
+    /// Advances the initial sync with the leader's commit index. `is_whole`: that index is in the
+    /// leader's own term, and so covers all earlier commits.
     pub(super) fn note_filled(&self, agreed: u64, is_whole: bool) {
         if !self.filling.is_on() || !is_whole {
             return;

@@ -1,26 +1,26 @@
-//! A disk that is full, under the pool or under the log. It may have room again at any moment, so nothing
-//! ends over it: what was agreed on waits, what is asked for is refused, a leader has another member lead
-//! whose disk may have room, and the node says that it is not ready.
+//! Handling of a full disk under the pool or the log. Space may return at any time, so it is not
+//! fatal: committed entries wait, new writes are rejected, a leader transfers leadership, and the
+//! node reports itself unready.
 
 use std::time::Duration;
 
 use crate::shard::replica::Replica;
 
-/// For how long whoever was asked to lead is waited for, and for how long nobody else is asked.
+/// How long to wait for a leadership transfer, and the interval between attempts.
 const MAKING_WAY: Duration = Duration::from_secs(1);
 const MAKE_WAY_AGAIN: Duration = Duration::from_secs(30);
 
-/// The reason why nobody should count on a node.
+/// Why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unready {
-    /// It will be ready soon, by itself.
+    /// It is catching up, and needs no intervention.
     Behind,
     /// Any other reason, in words.
     Other(String),
 }
 
 impl Unready {
-    /// The reason for people.
+    /// Returns the human-readable reason.
     pub fn text(&self) -> &str {
         match self {
             Unready::Behind => "it has yet to catch up with the others",
@@ -30,14 +30,14 @@ impl Unready {
 }
 
 impl Replica {
-    /// Whether the pool's medium has no room for it to grow into.
+    /// Whether the pool's device is too full for the pool to grow.
     #[inline]
     pub(crate) fn is_medium_full(&self) -> bool {
         self.pool_room.is_medium_full()
     }
 
-    /// Asks the pool's medium for the room that should be set aside on it. To be called again and
-    /// again: nobody tells when others have given some back.
+    /// Tries to reserve the pool's missing space on the device. Call periodically, since freed
+    /// space triggers no notification.
     pub(crate) fn ask_medium(&self) {
         if self.read().store().lacks_medium() {
             if self.is_medium_full() {
@@ -53,14 +53,14 @@ impl Replica {
         }
     }
 
-    /// What the disk under the pool or under the log said when it had no room.
+    /// Returns the out-of-space error of the pool's or the log's disk, if any.
     fn full_medium(&self) -> Option<String> {
         let refusal = self.read().store().medium_refusal().map(|refusal| refusal.to_string());
         refusal.or_else(|| self.log.refusal().map(|refusal| refusal.to_string()))
     }
 
-    /// Why nobody should count on this node: it takes no writes, has no vote that counts, or lacks what the
-    /// others have agreed on. None when it is ready.
+    /// Returns why this replica is not ready: it takes no writes, is no voter, or lags. `None` if
+    /// it is ready.
     pub fn unready(&self) -> Option<Unready> {
         self.hindrance().map(Unready::Other).or_else(|| self.is_behind().then_some(Unready::Behind))
     }
@@ -84,8 +84,8 @@ impl Replica {
         full.or_else(missed)
     }
 
-    /// Has another voter lead, if one has all that is applied here: its disk may have room. False when
-    /// there is none, or one was asked a while ago and this node leads all the same.
+    /// Transfers leadership to a caught-up voter, whose disk may have space. Returns false if there
+    /// is none, or a recent attempt failed.
     pub(super) fn make_way(&self) -> bool {
         if self.is_alone() {
             return false;

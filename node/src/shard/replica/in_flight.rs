@@ -22,16 +22,16 @@ pub(super) struct InFlight {
     pub(super) now_ms: u64,
     /// The engine that it needs.
     pub(super) engine_version: u16,
-    /// The source of its operations' chance; no other entry of this node's has it.
+    /// The random seed of its operations, which also identifies the entry on this node.
     pub(super) seed: u64,
-    /// Those whose operations it holds, in order.
+    /// The submissions that it contains, in order.
     pub(super) submissions: Vec<Arc<Submission>>,
     pub(super) foreseen: Foreseen,
-    /// Some of its operations may, or they are many.
+    /// It has potentially slow operations, or many.
     pub(super) may_take_long: bool,
-    /// Where the operations of its last submission lie staged, if they do.
+    /// The stage that holds its last submission's operations, if any.
     pub(super) staged: Option<Staged>,
-    /// Keys are evicted for what it adds, so the shard's limit refuses nothing of it.
+    /// Eviction makes up for its writes afterwards, so the shard's limit rejects none of them.
     pub(super) evicts_behind: bool,
     pub(super) long_values: Option<Box<LongValues>>,
 }
@@ -40,7 +40,8 @@ pub(super) struct InFlight {
 #[derive(Debug)]
 pub(super) struct LongValues {
     pub(super) payload: Summed,
-    /// The place of each submission's writes, unless they are staged or mixed with hand-overs.
+    /// The byte range of each submission's writes, unless they are staged or interleaved with
+    /// deliveries.
     pub(super) writes: Vec<Option<Range<usize>>>,
 }
 
@@ -51,7 +52,7 @@ impl LongValues {
 }
 
 impl InFlight {
-    /// One of these submissions, of which nothing else is known.
+    /// Creates an entry of these submissions, with defaults for the rest.
     pub(super) fn new(now_ms: u64, seed: u64, submissions: Vec<Arc<Submission>>) -> InFlight {
         let needed = submissions.iter().map(|submission| submission.batch().engine_version());
         let engine_version = needed.fold(ENGINE_VERSION_USUAL, u16::max);
@@ -84,8 +85,7 @@ impl Replica {
         self.take_from(&mut self.in_flight.lock(), seed)
     }
 
-    /// The same for an entry that is about to be applied: what it may take of the pool stays promised
-    /// until it was.
+    /// Takes an entry that is about to be applied. Its pool space stays reserved until then.
     pub(super) fn begin_applying(&self, seed: u64) -> Option<InFlight> {
         let mut in_flight = self.in_flight.lock();
         let own = self.take_from(&mut in_flight, seed)?;
@@ -99,8 +99,8 @@ impl Replica {
         in_flight.remove(at)
     }
 
-    /// Gives back the batches that were proposed before `term`, once an entry of that term is applied. No log can
-    /// have them behind it, so they are never executed.
+    /// Returns the batches proposed before `term` for retry, once an entry of that term is applied.
+    /// No log can hold them after it, so they never execute.
     pub(super) fn give_back_older(&self, term: Term) {
         let is_older = |entry: &mut InFlight| entry.term < term && !self.is_alone();
         let next = || self.in_flight.lock().pop_front_if(is_older);
@@ -110,20 +110,20 @@ impl Replica {
         }
     }
 
-    /// Has the batches that are not proposed yet look for the leader again.
+    /// Returns the queued batches, so that they search for the leader again.
     pub(super) fn give_back_queued(&self) {
         let queued = std::mem::take(&mut *self.queue.lock());
         queued.iter().for_each(|submission| submission.end(Outcome::NotLeader));
     }
 
-    /// Ends all that is in flight, where this replica will not see which of it is executed.
+    /// Ends all entries in flight, when this replica will not learn their outcome.
     pub(super) fn leave_in_flight(&self) {
         let in_flight = std::mem::take(&mut *self.in_flight.lock());
         self.pool_room.set_promised(false);
         in_flight.iter().flat_map(|entry| &entry.submissions).for_each(|left| self.leave(left));
     }
 
-    /// The room that this node's entries may take, until they are applied.
+    /// Returns the pool space reserved for this node's unapplied entries.
     pub(super) fn in_flight_demand(&self) -> Demand {
         let in_flight = self.in_flight.lock();
         let demands = in_flight.iter().map(|entry| entry.foreseen.demand);

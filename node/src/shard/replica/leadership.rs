@@ -1,5 +1,4 @@
-//! Who leads, as far as this node knows, and under which lease it answers; what a leader owes the
-//! others: that they hear from it, and that it gives way to one who can do more.
+//! A replica's view of leadership: role, lease, heartbeats, and transfer to a healthier member.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -17,29 +16,29 @@ use crate::raft::runtime::Instant;
 use crate::raft::state_machine::stand_by;
 use crate::shard::replica::Replica;
 
-/// For how long whoever said that it leads is believed to, by a member that has stopped.
+/// How long a stopped member trusts a leader's last message.
 const HEARD: Duration = Duration::from_secs(1);
 
-/// Between two times that leadership is given up because the pool cannot be sent to a member.
+/// Minimum interval between leadership transfers caused by an unsendable pool.
 const GIVE_WAY_AGAIN: Duration = Duration::from_secs(60);
 
-/// Who leads a shard, as far as this node knows.
+/// This node's role in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// This node.
+    /// This node leads.
     Leader,
-    /// Another, or nobody known.
+    /// It follows the given leader, if one is known.
     Follower(Option<NodeId>),
 }
 
-/// What a replica keeps of who leads and who may.
+/// A replica's leadership state.
 #[derive(Default)]
 pub(super) struct Leadership {
-    /// Until then no vote is given: one given before this start may still bind.
+    /// No vote is granted before this time, since a promise from before the restart may still bind.
     votes_from: OnceLock<Instant>,
-    /// Who said last that it leads, and when, to a member that has stopped.
+    /// The last leader heard by a stopped member, and when.
     claimed: Mutex<Option<(NodeId, Instant)>>,
-    /// When it was last said that this pool cannot be sent to a member.
+    /// When the pool was last reported as unsendable.
     unsendable: Mutex<Option<Instant>>,
     /// When another member was last asked to lead because this one's disk is full.
     pub(super) made_way: Mutex<Option<Instant>>,
@@ -51,7 +50,7 @@ impl Default for Role {
     }
 }
 
-/// Tells whoever reads the log of a node that leads, or led, whether the others answer.
+/// Logs the loss or recovery of this leader's quorum.
 fn tell_of_majority(is_missed: bool) {
     match is_missed {
         true => tracing::warn!(
@@ -63,7 +62,7 @@ fn tell_of_majority(is_missed: bool) {
 }
 
 impl Replica {
-    /// Who leads, as far as this node knows.
+    /// Returns this node's role.
     pub fn role(&self) -> Role {
         match self.view.leads() {
             true => Role::Leader,
@@ -72,13 +71,13 @@ impl Replica {
         }
     }
 
-    /// Who said lately that it leads, to a member that has stopped and knows nothing else.
+    /// Returns the leader that a stopped member heard recently.
     fn heard_leader(&self) -> Option<NodeId> {
         let (leader, at) = (*self.leadership.claimed.lock())?;
         (self.executor.now() - at < self.timeouts.allow(HEARD, 2)).then_some(leader)
     }
 
-    /// Takes note of who leads, from what it asks of a member that has stopped.
+    /// Records the leader from a request to a stopped member.
     pub(super) fn hear_leader(&self, request: &Request) {
         let vote = match request {
             Request::Append(append) => Some(append.vote),
@@ -98,8 +97,8 @@ impl Replica {
         self.view.leads()
     }
 
-    /// The lease under which this node may answer reads by itself, if it has one. What was read is
-    /// to be answered only if [`Replica::still_holds`] says so afterwards.
+    /// Returns the read lease, if held. A read is valid only if [`Replica::still_holds`] confirms
+    /// the lease afterwards.
     #[inline]
     pub fn lease(&self) -> Option<Lease> {
         self.view.lease(|| self.executor.now())
@@ -111,27 +110,27 @@ impl Replica {
         self.view.lease(|| self.executor.now()) == Some(lease)
     }
 
-    /// Has all followers get each entry at once for a while, because a client waits for more than a majority.
+    /// Pauses append batching, because a client waits for more than a majority.
     pub(crate) fn hurry_followers(&self) {
         self.pacing.hurry(self.executor.now());
     }
 
-    /// Whether it leads, and no majority answers it.
+    /// Whether this node leads but has lost its quorum.
     pub(crate) fn is_missed(&self) -> bool {
         self.quorum.is_missed(self.executor.now())
     }
 
-    /// Whether somebody leads with a majority behind it, as far as this node can know.
+    /// Whether the group has a leader with a quorum, as far as this node can tell.
     fn is_led(&self, now: Instant) -> bool {
         if self.leads() {
             return !self.quorum.is_missed(now);
         }
-        // Who has stopped hears nobody, and may know of a leader all the same.
+        // A stopped member records no heartbeats, but may still know a leader.
         self.stopped.load(Ordering::Relaxed)
             || self.view.heard_ago(now).is_some_and(|ago| ago <= self.timeouts.election())
     }
 
-    /// Has the other members hear from this one for as long as it leads.
+    /// Spawns the task that sends heartbeats while this node leads.
     pub(super) fn keep_beating(self: &Arc<Self>) {
         let (Some(consensus), weak) = (self.consensus.get().cloned(), Arc::downgrade(self)) else {
             return;
@@ -154,8 +153,8 @@ impl Replica {
         });
     }
 
-    /// Neither votes nor campaigns for as long as a vote or a lease may bind that was given before
-    /// this start: openraft forgets leases. Nothing binds who votes alone: it leads at once.
+    /// Suspends voting and campaigning while a lease from before the restart may be valid, since
+    /// openraft does not persist leases. A sole voter campaigns immediately.
     pub(super) fn abstain(&self, votes_alone: bool) {
         let bound = if votes_alone { Duration::ZERO } else { consensus::ABSTAIN };
         let _ = self.leadership.votes_from.set(self.executor.now() + bound);
@@ -165,7 +164,7 @@ impl Replica {
             self.executor.spawn(async move {
                 runtime::sleep(bound).await;
                 let Some(replica) = replica.upgrade() else { return };
-                // Who may not apply yet could not lead.
+                // A replica that cannot apply yet cannot lead.
                 stand_by(&*replica).await;
                 replica.may_campaign_again();
                 drop(replica);
@@ -176,7 +175,7 @@ impl Replica {
         }
     }
 
-    /// Has it campaign from now on when it hears of no leader, unless something speaks against that still.
+    /// Enables elections, unless the startup delay or the initial sync still forbids them.
     pub(super) fn may_campaign_again(&self) {
         let from = self.leadership.votes_from.get();
         let abstains = from.is_some_and(|from| self.executor.now() < *from);
@@ -185,15 +184,15 @@ impl Replica {
         }
     }
 
-    /// Whether a candidate's request has to be turned away for now.
+    /// Whether a vote request must be rejected for now.
     pub(super) fn abstains(&self, request: &Request) -> bool {
         let (Request::Vote(vote) | Request::PreVote(vote)) = request else { return false };
         let from = self.leadership.votes_from.get();
         !vote.leadership_transfer && from.is_some_and(|from| self.executor.now() < *from)
     }
 
-    /// Damage keeps this node from ever sending its pool whole: says so, and has a member lead whose
-    /// pool may be sound, if another voter has all that is applied here.
+    /// Handles corruption that prevents sending a snapshot: logs it, and transfers leadership to a
+    /// caught-up voter, if any.
     pub(super) fn give_way(&self, damage: &StoreError) {
         let now = self.executor.now();
         let mut tried = self.leadership.unsendable.lock();
@@ -214,23 +213,23 @@ impl Replica {
         }
     }
 
-    /// Asks `next` to lead. Within the executor.
+    /// Starts a leadership transfer to `next`. Call within the executor.
     pub(super) fn hand_to(&self, next: NodeId) {
         let Some(consensus) = self.consensus.get().cloned() else { return };
-        // No read is answered by this node alone from here on: the other may lead at any moment.
+        // Give up the lease first: the other node may lead at any moment.
         self.view.hand_over();
         self.executor.spawn(async move { consensus.hand_to(next).await });
     }
 
-    /// Takes note of what the consensus says of itself. Under the driver's lock.
+    /// Updates the cached view from Raft's status. Requires the driver lock.
     pub(super) fn look(&self) {
         let (Some(consensus), false) = (self.consensus.get(), self.view.is_alone()) else { return };
         if !self.stopped.load(Ordering::Acquire) {
             self.note_view(&consensus.look());
         }
-        // After that, for whoever stops the group may do so at any moment.
+        // Checked again, since the replica may be stopped concurrently.
         if self.stopped.load(Ordering::Acquire) {
-            // What this member has grows old from here on.
+            // This member's data becomes stale from now on.
             self.quorum.note(false, None, || self.executor.now());
             self.view.note(false, None, 0, None);
         }
@@ -238,14 +237,14 @@ impl Replica {
 
     fn note_view(&self, look: &Look<'_>) {
         let own = self.transport.get().map(|transport| transport.node());
-        // Who joins hears of its leader before it knows where the members are.
+        // A joining node learns its leader before the members' addresses.
         let membership = look.members_from();
         let is_new = membership != self.membership.named_for.load(Ordering::Relaxed);
         if (is_new || look.leader() != self.view.leader())
             && let Some(transport) = self.transport.get()
         {
-            // openraft names peers to the transport as it comes to talk to them; what is forwarded
-            // goes to one that it may never have talked to.
+            // openraft registers only the peers that it contacts, but forwarding may target any
+            // member.
             self.membership.named_for.store(membership, Ordering::Relaxed);
             let others = look.members().filter(|(node, _)| Some(*node) != own);
             others.for_each(|(node, address)| transport.set_peer(node, address));
@@ -254,9 +253,9 @@ impl Replica {
         }
         self.note_agreed(look);
         let (leads, term) = (look.leads(), look.term());
-        // Only what this term has committed says that all of earlier terms is applied too.
+        // Only a commit in this term proves that all earlier entries are applied.
         let is_armed = leads && term == self.term();
-        // openraft takes note of others' answers only.
+        // openraft records only other members' acknowledgements.
         let acked = match look.votes_alone() {
             true => Some(self.executor.now()),
             false => look.acked(),
@@ -267,7 +266,7 @@ impl Replica {
             self.view.note_caught_up();
         }
         let until = acked.filter(|_| is_armed).map(|at| at + consensus::LEASE);
-        // One that led, and does not any more, is nobody to send anything to.
+        // A deposed leader must not forward to itself.
         let leader = look.leader().filter(|leader| leads || Some(*leader) != own);
         if leader.is_some() && (leader, term) != (self.view.leader(), self.view.term()) {
             let who = if leads { "this node" } else { "node" };
@@ -278,7 +277,7 @@ impl Replica {
         self.view.note(leads, leader, term.0, until);
     }
 
-    /// Stops the group if its consensus has ended, which nobody else would notice.
+    /// Stops the replica if openraft has stopped, which would otherwise go unnoticed.
     pub(super) fn look_after_consensus(&self) {
         let Some(consensus) = self.consensus.get() else { return };
         if self.stopped.load(Ordering::Acquire) {

@@ -1,5 +1,4 @@
-//! Which entries the log keeps though the pool has them: those that members will need who were away, are slow,
-//! or are being sent the pool.
+//! Retention of checkpointed log entries, for members that are down, slow or receiving a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,22 +13,22 @@ use crate::raft::positions::Positions;
 use crate::raft::runtime::Executor;
 use crate::raft::snapshot::offer::{Offer, Offers, kept_bytes_max};
 
-/// Into pieces of that many bytes what earlier runs have left is divided: it goes piece by piece.
+/// Granularity at which entries from earlier runs are purged.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// What of the log may be purged, and when.
+/// Decides how far the log may be purged.
 pub(super) struct LogRetention {
-    /// The log may be purged up to there: the root that a damaged superblock falls back to.
+    /// The purge point. Never beyond the root that a corrupt superblock falls back to.
     purge_upto: Mutex<Option<LogId>>,
-    /// What will be purged once so many more bytes of entries have come: the bytes that there were up to it,
-    /// those counted that the log held at the start.
+    /// Future purge points, each with the cumulative log bytes up to it, including those present at
+    /// startup.
     marks: Mutex<VecDeque<(LogId, u64)>>,
     /// The pool needs no entry up to this one.
     committed: Mutex<Option<LogIndex>>,
     /// Bytes that the log held at the start.
     held_bytes: AtomicU64,
     keep_bytes: AtomicU64,
-    /// The pool that is on its way to members, and which entries they will need behind it.
+    /// The offered snapshot, and the retention that it requires.
     pub(super) offers: Offers,
     pub(super) positions: Arc<Positions>,
 }
@@ -47,8 +46,8 @@ impl LogRetention {
         }
     }
 
-    /// Keeps so many bytes of entries for members that were away, what earlier runs have left in `log` among them.
-    /// To be called once, with the last entry that is `applied`: those behind it may yet be others.
+    /// Retains `bytes` of entries for absent members, including entries from earlier runs. Call
+    /// once, with the `applied` index, since later entries may still be truncated.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -66,22 +65,22 @@ impl LogRetention {
         Ok(())
     }
 
-    /// Up to where the log may be purged.
+    /// Returns the purge point.
     pub(super) fn purge_upto(&self) -> Option<LogId> {
         *self.purge_upto.lock()
     }
 
-    /// The log may be purged up to there, whoever may need it: the pool is another one.
+    /// Forces the purge point after a snapshot was installed.
     pub(super) fn begin_behind(&self, upto: LogId) {
         *self.purge_upto.lock() = Some(upto);
     }
 
-    /// The pool to send to members, with `export` if none is on its way.
+    /// Returns the offered snapshot, creating it with `export` if needed.
     pub(super) fn offer(&self, applied_bytes: u64, export: impl FnOnce() -> Export) -> Arc<Offer> {
         self.offers.offer(applied_bytes, self.keep_bytes.load(Ordering::Relaxed), export)
     }
 
-    /// Takes note that the pool has no more need of the entries up to `upto`.
+    /// Records that the pool no longer needs the entries up to `upto`.
     pub(super) fn note_committed(&self, upto: LogId, applied_bytes: u64) {
         self.marks
             .lock()
@@ -89,8 +88,8 @@ impl LogRetention {
         *self.committed.lock() = Some(upto.index);
     }
 
-    /// The entry up to which the log may be purged, if that is a later one than before. On a medium that is full
-    /// nothing is kept for members that were away: they get the pool.
+    /// Advances the purge point, and returns it if it moved. On a full disk nothing is retained for
+    /// absent members, which then get a snapshot.
     pub(super) fn advance(
         &self,
         applied_bytes: u64,
@@ -130,7 +129,8 @@ mod tests {
     const SHARD: ShardId = ShardId(3);
     const KEEP_BYTES: u64 = 4 << 20;
 
-    /// One run of a node: it goes on behind `last`, writes `count` entries of 100 KB, and commits each.
+    /// Simulates one run of a node: appends `count` entries of 100 KB after `last`, checkpointing
+    /// each.
     fn run(dir: &std::path::Path, last: u64, count: u64) -> (u64, u64) {
         let options =
             LogOptions { segment_bytes: 1 << 20, ..LogOptions::new(dir, LogKind::Memory) };

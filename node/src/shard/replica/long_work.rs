@@ -1,4 +1,4 @@
-//! Names the script or the long write that a shard's other writes wait for.
+//! Reports the slow script or write that is blocking a shard's other writes.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::ops::clock;
 use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::room::leaves;
 
-/// Work that has taken so long is worth a word to the operator.
+/// Duration from which work is reported to the operator.
 const NOTABLE: Duration = Duration::from_millis(100);
 
-/// A script or a write that is executed aside.
+/// A script or write that runs on its own thread.
 #[derive(Clone, Debug)]
 pub struct LongWork {
     /// Its shard.
@@ -39,7 +39,7 @@ impl LongWork {
         clock::millis(self.since.elapsed())
     }
 
-    /// Whether that is worth a word.
+    /// Whether it has run long enough to report.
     pub fn is_notable(&self) -> bool {
         self.since.elapsed() >= NOTABLE
     }
@@ -57,14 +57,15 @@ impl fmt::Display for LongWork {
     }
 }
 
-/// Shows the one that runs.
+/// Holds the slow work that is running.
 #[derive(Debug, Default)]
 pub(super) struct Board {
     now: Mutex<Option<LongWork>>,
     said: MessageThrottle,
 }
 
-/// The script that an operation has executed for a user, and that user; else the operation itself.
+/// Unwraps a script that runs as a user into the script and that user. Returns other operations
+/// unchanged.
 pub(super) fn with_user<'a>(op: OpRef<'a>) -> (OpRef<'a>, Option<&'a [u8]>) {
     let inner = op.argv().get(2).filter(|_| op.command == CommandId::InternalAs);
     let script = inner.and_then(|inner| operations(inner).flatten().next());
@@ -72,12 +73,12 @@ pub(super) fn with_user<'a>(op: OpRef<'a>) -> (OpRef<'a>, Option<&'a [u8]>) {
 }
 
 impl Replica {
-    /// The script or write that is executed aside now. It never waits for the engine.
+    /// Returns the running slow script or write. Never blocks on the engine.
     pub fn long_work(&self) -> Option<LongWork> {
         self.progress.long_work.now.lock().clone()
     }
 
-    /// Names the first of a client's operations that looks long, or else the first of all.
+    /// Records the first client operation that looks slow, or else the first one.
     pub(super) fn begin_long_work(&self, engine: &Engine, ops: Ops<'_>) {
         let all = || {
             leaves(ops.clone()).map(with_user).filter(|(op, _)| !op.command.spec().is_internal())
@@ -97,7 +98,7 @@ impl Replica {
         });
     }
 
-    /// Tells the log of it, unless that was done of late for its database.
+    /// Logs the running work, throttled by database family.
     pub(super) fn log_long_work(&self) {
         let is_news = |work: &LongWork| {
             self.progress

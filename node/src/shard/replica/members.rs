@@ -1,5 +1,4 @@
-//! Who is in a group and how it stands; handing leadership over, proving by a round to the peers
-//! that this node leads.
+//! Group membership and status, leadership transfer, and leadership confirmation by quorum.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,45 +19,46 @@ use crate::raft::runtime;
 use crate::shard::message_throttle::MessageThrottle;
 use crate::shard::replica::Replica;
 
-/// How long handing leadership over may take.
+/// Timeout of a leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// How long a round to the peers may take, what is being applied meanwhile not counted: a leader that
-/// can agree on nothing never gets to its end.
+/// Timeout of a confirmation round, excluding slow applies. A leader that cannot commit would never
+/// finish one.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Entries that a member may lack when it is asked to lead: on a long line so many are under way.
+/// Entries by which a transfer target may lag. This many can be in flight on a high-latency link.
 const UNDER_WAY: u64 = 256;
 
-/// When nobody has led for so long, nobody will soon.
+/// After this long without a leader, none is expected soon.
 const UNLED: Duration = Duration::from_secs(2);
-/// Who has not answered its leader for so long is not there.
+/// A member that has not answered its leader for this long counts as unreachable.
 const IS_THERE: Duration = Duration::from_secs(1);
-/// Who has not answered its leader for so long is gone: a restart, or a machine's, is over by then.
+/// A member that has not answered for this long counts as gone. Covers a restart or reboot.
 const IS_GONE: Duration = Duration::from_secs(600);
 
-/// One of a group.
+/// A member of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Who.
+    /// Its id.
     pub node: NodeId,
     /// HOST:PORT of its peer port.
     pub address: String,
-    /// HOST:PORT for clients, where it says so itself.
+    /// HOST:PORT for clients, if advertised.
     pub client_address: Option<String>,
-    /// Whether its vote counts, be it only before or after a change that is under way.
+    /// Whether it votes, in either configuration during joint consensus.
     pub is_voter: bool,
-    /// The last entry that its leader knows it to have; None elsewhere.
+    /// Its match index. Known only on the leader.
     pub matched: Option<LogIndex>,
-    /// Milliseconds since it answered its leader, or 0 for that; None elsewhere, and for never.
+    /// Milliseconds since its last reply; 0 for the leader. `None` on followers, or if it never
+    /// replied.
     pub seen_ms: Option<u64>,
-    /// Milliseconds since it answered its leader, or since that began to lead; None elsewhere.
+    /// Milliseconds since its last reply, or else since the leader's election. `None` on followers.
     pub missing_ms: Option<u64>,
-    /// Milliseconds after which one that has not answered is not there.
+    /// Milliseconds of silence after which it counts as unreachable.
     pub missed_ms: u64,
 }
 
 impl GroupMember {
-    /// The only one of its group.
+    /// Returns the member of a standalone group.
     fn alone(node: NodeId) -> GroupMember {
         GroupMember {
             node,
@@ -72,8 +72,8 @@ impl GroupMember {
         }
     }
 
-    /// Host and port for clients: what it says, else those of its peer port, which is 10000 above unless
-    /// it was given.
+    /// Returns the client host and port: as advertised, or else the peer address with the port
+    /// minus 10000.
     pub fn for_clients(&self) -> (String, u16) {
         let address = self.client_address.as_ref().unwrap_or(&self.address);
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
@@ -82,19 +82,18 @@ impl GroupMember {
         (host.to_owned(), port.checked_sub(offset).unwrap_or(port))
     }
 
-    /// Whether it has answered its leader a moment ago, or is the leader. To be asked there.
+    /// Whether it is the leader or has replied recently. Valid only on the leader.
     pub fn is_there(&self) -> bool {
         self.seen_ms.is_some_and(|ms| ms < self.missed_ms)
     }
 
-    /// Whether it has not answered its leader for so long that it may not come back by itself. To be
-    /// asked there.
+    /// Whether it has been silent so long that it may not return. Valid only on the leader.
     pub fn is_gone(&self) -> bool {
         self.missing_ms.is_some_and(|ms| ms >= IS_GONE.as_millis() as u64)
     }
 }
 
-/// How a group stands, as far as this node knows.
+/// A group's Raft status, as known to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     /// This node.
@@ -103,29 +102,29 @@ pub struct GroupStatus {
     pub term: Term,
     /// The last entry in its log.
     pub last: Option<LogIndex>,
-    /// The last entry that is agreed.
+    /// The commit index.
     pub committed: Option<LogIndex>,
     /// The last entry that its log no longer holds.
     pub purged: Option<LogIndex>,
-    /// Milliseconds for which it may still answer reads by itself.
+    /// Remaining lease time, in milliseconds.
     pub lease_ms: u64,
-    /// Milliseconds after which a leader that is not heard is missed.
+    /// The election timeout, in milliseconds.
     pub election_ms: u64,
     /// Milliseconds since its leader was heard; 0 on the leader, None for never.
     pub heard_ms: Option<u64>,
-    /// Milliseconds since it had all that its leader said was agreed: reads here may be that old. 0 on
-    /// a leader that a majority answers, None for never.
+    /// Maximum staleness of local reads, in milliseconds. 0 on a leader with a quorum; `None` if it
+    /// never caught up.
     pub stale_ms: Option<u64>,
 }
 
 impl GroupStatus {
-    /// Whether a leader is heard as often as it must be.
+    /// Whether a leader was heard within the election timeout.
     pub fn hears_leader(&self) -> bool {
         self.heard_ms.is_some_and(|ms| ms <= self.election_ms)
     }
 }
 
-/// Whose votes count, by a membership that is applied here.
+/// The voters of the last applied membership.
 #[derive(Debug, Default)]
 struct Agreed {
     /// The log index after that membership's; 0 for none.
@@ -133,27 +132,27 @@ struct Agreed {
     voters: Mutex<BTreeSet<NodeId>>,
 }
 
-/// What a replica keeps of who belongs to its group, and of this node's place in it.
+/// A replica's membership state.
 #[derive(Default)]
 pub(super) struct Membership {
     pub(super) changing: Changing,
     pub(super) confirming: Mutex<Confirming>,
-    /// What was last said of why a node that wants to vote does not yet.
+    /// Throttles log messages about failed admissions.
     pub(super) not_admitted: MessageThrottle,
     /// This node has been a voter.
     pub(super) has_voted: AtomicBool,
-    /// This node was taken out of the group.
+    /// This node was removed from the group.
     taken_out: AtomicBool,
     /// The engine version that the first shard has switched to, and so every node of the cluster has.
     pub(super) cluster_version: AtomicU16,
-    /// The place in the log, plus one, of the membership whose addresses the transport knows.
+    /// Log index, plus one, of the membership whose addresses the transport has.
     pub(super) named_for: AtomicU64,
-    /// Whose votes count, for who asks while a long command is being applied.
+    /// The committed voters, cached so that readers do not wait for a slow apply.
     agreed: Agreed,
 }
 
-/// Who waits for a proof that this node leads: a round begun before one asked proves nothing to it,
-/// so those who ask during a round share the next one.
+/// Callers waiting for a leadership confirmation. A round is valid only for requests made before
+/// it, so later ones share the next round.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
     is_under_way: bool,
@@ -161,20 +160,20 @@ pub(super) struct Confirming {
 }
 
 impl Confirming {
-    /// Has `answer` wait for the next round; true when the caller has to begin one.
+    /// Queues `answer` for the next round. Returns true if the caller must start it.
     fn wait(&mut self, answer: oneshot::Sender<bool>) -> bool {
         self.waiting.push(answer);
         !std::mem::replace(&mut self.is_under_way, true)
     }
 
-    /// Those whose round begins now. With none, rounds are over.
+    /// Takes the callers for the next round. If there are none, the rounds end.
     fn next_round(&mut self) -> Vec<oneshot::Sender<bool>> {
         self.is_under_way = !self.waiting.is_empty();
         std::mem::take(&mut self.waiting)
     }
 }
 
-/// Runs rounds for as long as somebody waits for one.
+/// Runs confirmation rounds while callers are waiting.
 async fn confirm_all(replica: Weak<Replica>, consensus: Consensus) {
     loop {
         let Some(waiting) =
@@ -191,7 +190,7 @@ async fn confirm_all(replica: Weak<Replica>, consensus: Consensus) {
             Either::Right(_) => false,
         };
         for answer in waiting {
-            // Who has gone needs no answer.
+            // The caller may have been cancelled.
             let _ = answer.send(leads);
         }
     }
@@ -210,7 +209,7 @@ async fn takes_too_long(replica: &Weak<Replica>) {
 }
 
 impl Replica {
-    /// Who is in the group, as far as this node knows.
+    /// Returns the group's members, as known to this node.
     pub fn members(&self) -> Vec<GroupMember> {
         if let Some(alone) = self.alone.get() {
             return vec![GroupMember::alone(alone.node())];
@@ -238,9 +237,8 @@ impl Replica {
         look.members().map(member).collect()
     }
 
-    /// Whose votes count, by what is agreed and applied here, both before and after a
-    /// change of voters that is under way. Waits for no
-    /// command that is being applied.
+    /// Returns the voters of the applied membership; during joint consensus, those in both
+    /// configurations. Never waits for an apply.
     pub fn agreed_voters(&self) -> BTreeSet<NodeId> {
         match self.is_alone() {
             true => self.members().into_iter().map(|member| member.node).collect(),
@@ -256,7 +254,8 @@ impl Replica {
         }
     }
 
-    /// Whether the group has agreed on the membership that counts. Until then a member that leaves votes on it.
+    /// Whether the effective membership is committed. Until then, a departing member still votes on
+    /// it.
     pub fn are_members_agreed(&self) -> bool {
         self.consensus.get().is_none_or(|consensus| {
             let look = consensus.look();
@@ -264,7 +263,7 @@ impl Replica {
         })
     }
 
-    /// How the group stands.
+    /// Returns the group's Raft status.
     pub fn status(&self) -> GroupStatus {
         if let Some(alone) = self.alone.get() {
             return GroupStatus {
@@ -283,7 +282,7 @@ impl Replica {
         let (look, now) = (consensus.look(), self.executor.now());
         let applied = look.applied().unwrap_or_default().0;
         let (heard, fresh) = match self.view.leads() {
-            // Without a majority it cannot know whether another leads by now.
+            // Without a quorum, another node may have been elected.
             true => (Some(Duration::ZERO), Some(self.quorum.missed_for(now).unwrap_or_default())),
             false => self.view.silence(now, applied),
         };
@@ -301,8 +300,8 @@ impl Replica {
         }
     }
 
-    /// How many other members are known to have every write that was acknowledged before this call:
-    /// on the leader those whose log has all that is applied, elsewhere what a majority means.
+    /// Returns how many other members have all acknowledged writes: counted on the leader, inferred
+    /// from the quorum size elsewhere.
     pub fn replicas_in_step(&self) -> usize {
         match self.leads() {
             true => self.replicas_with(self.acknowledged()),
@@ -316,12 +315,12 @@ impl Replica {
         members.iter().filter(|m| m.node != own && m.matched >= Some(upto)).count()
     }
 
-    /// Whether this node's vote counts, by what is agreed and applied here.
+    /// Whether this node is a voter in the applied membership.
     pub fn is_voter(&self) -> bool {
         self.agreed_voters().contains(&self.status().node)
     }
 
-    /// Whether this node is one of the group, as far as it knows.
+    /// Whether this node is a member, as far as it knows.
     pub fn is_member(&self) -> bool {
         if self.is_taken_out() {
             return false;
@@ -331,35 +330,34 @@ impl Replica {
         look.has_member(look.node())
     }
 
-    /// Whether `node` is one of the group, as far as this one knows.
+    /// Whether `node` is a member, as far as this node knows.
     pub(crate) fn has_member(&self, node: NodeId) -> bool {
         self.consensus.get().is_none_or(|consensus| consensus.look().has_member(node))
     }
 
-    /// Whether this node has applied all that was agreed before it was started.
+    /// Whether this node has applied all entries committed before its start.
     pub fn has_caught_up(&self) -> bool {
         self.is_alone() || self.view.has_caught_up()
     }
 
-    /// Whether this node lacks what the others have agreed on, be it that it was started anew or cut off. It
-    /// may yet be sent a whole pool then, and must not be counted on before.
+    /// Whether this node lacks committed entries, after a restart or a partition. It may still need
+    /// a snapshot, and must not be relied on.
     pub(super) fn is_behind(&self) -> bool {
         let follows = !self.is_alone() && !self.leads();
         let is_in_step = || self.view.is_in_step(self.executor.now(), self.known_applied());
         !self.has_caught_up() || follows && !is_in_step()
     }
 
-    /// Whether this node has all that a client may want to read that does with what is old. One that has
-    /// never voted is being filled. One that was started anew may have answered newer things before: it
-    /// has to catch up first, unless there is nobody who leads.
+    /// Whether this replica may serve stale reads. One that never voted is in its initial sync. A
+    /// restarted one may have served newer data before, so it must catch up first unless there is
+    /// no leader.
     pub fn is_filled(&self) -> bool {
         self.is_alone()
             || self.membership.has_voted.load(Ordering::Relaxed)
                 && (self.view.has_caught_up() || self.has_nobody_to_ask())
     }
 
-    /// Whether this node is told by its group what happens, and had all that was agreed at some moment of this
-    /// run.
+    /// Whether this node is a member and has caught up at some point since its start.
     pub fn is_in_touch(&self) -> bool {
         self.is_alone() || self.is_member() && self.view.has_caught_up()
     }
@@ -370,18 +368,18 @@ impl Replica {
         self.stopped.load(Ordering::Relaxed) || unled >= self.timeouts.allow(UNLED, 8)
     }
 
-    /// Has it been a voter, for a test.
+    /// Marks it as a past voter, for tests.
     #[cfg(test)]
     pub(crate) fn set_has_voted(&self) {
         self.membership.has_voted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node was taken out of the group, as far as it knows.
+    /// Whether this node was removed from the group, as far as it knows.
     pub fn is_taken_out(&self) -> bool {
         self.membership.taken_out.load(Ordering::Relaxed)
     }
 
-    /// Takes note of whose votes count, once that is applied.
+    /// Caches the voters once their membership is applied.
     pub(super) fn note_agreed(&self, look: &Look<'_>) {
         let (from, applied) = (look.members_from(), look.applied().map_or(0, |index| index.0 + 1));
         if from <= applied && from != self.membership.agreed.from.load(Ordering::Relaxed) {
@@ -391,11 +389,11 @@ impl Replica {
         }
     }
 
-    /// Takes note of whether this node votes, by the newest membership: one that has voted and does not
-    /// any more was taken out. (It listens until it knows that.)
+    /// Detects removal: a past voter that does not vote in the newest membership. (It stays a
+    /// learner until it has seen that.)
     pub(super) fn note_membership(&self, look: &Look<'_>) {
         let (votes, from) = (look.will_vote(look.node()), look.members_from());
-        // The next leader may drop the entry that gives a joining node its vote. That node was not taken out then.
+        // A new leader may truncate a joining node's promotion, which is not a removal.
         let is_sure =
             self.shard != ShardId::FIRST || from <= look.applied().map_or(0, |index| index.0) + 1;
         let has_voted = self.membership.has_voted.fetch_or(votes && is_sure, Ordering::Relaxed);
@@ -410,9 +408,9 @@ impl Replica {
         self.membership.taken_out.store(is_out, Ordering::Relaxed);
     }
 
-    /// The other voter that has most of the log, of those that are there, as the leader knows it; only
-    /// `wanted` will do, if given, and only once it is in step. Whoever is asked to lead and lacks entries has
-    /// the others vote anew, and the pool that it is being sent starts from the beginning.
+    /// Returns the reachable voter with the longest log. If `wanted` is given, only that node
+    /// qualifies, once it has caught up: a transfer to a lagging node forces an election and
+    /// restarts its snapshot.
     pub(super) fn successor(&self, wanted: Option<NodeId>) -> Option<GroupMember> {
         let (status, members) = (self.status(), self.members().into_iter());
         let reach = |index: LogIndex| LogIndex(index.0 + UNDER_WAY);
@@ -427,15 +425,14 @@ impl Replica {
         others.filter(GroupMember::is_there).max_by_key(|member| member.matched)
     }
 
-    /// Hands leadership to the member `to`, or else to the one that has most of the log, of those that are
-    /// there, and waits a moment until it has it; false when this node leads on. Nothing to do for who
-    /// does not lead or is alone.
+    /// Transfers leadership to `to`, or else to the most up-to-date reachable voter, and waits
+    /// briefly. Returns false if this node still leads, did not lead, or is standalone.
     pub async fn hand_over(self: &Arc<Self>, to: Option<NodeId>) -> bool {
         if self.is_alone() || !self.leads() {
             return false;
         }
         let Some(best) = self.successor(to) else { return false };
-        // No read is answered by this node alone from here on: the other may lead at any moment.
+        // Give up the lease first: the other node may lead at any moment.
         self.view.hand_over();
         let asked = self.ask(move |consensus| async move { consensus.hand_to(best.node).await });
         if asked.await.unwrap_or(false) {
@@ -447,9 +444,8 @@ impl Replica {
         !self.leads()
     }
 
-    /// Waits until this node has proved by a round to its peers that it leads, and has applied what
-    /// was committed before: then a read sees all that was acknowledged before this call. False when
-    /// it does not lead, or reached too few.
+    /// Confirms leadership with a quorum and waits until earlier commits are applied, so that a
+    /// following read is linearizable. Yields false if this node does not lead or has no quorum.
     pub fn confirm(self: &Arc<Self>) -> impl Future<Output = bool> + Send + 'static {
         let is_alone = self.is_alone();
         let (answer, confirmed) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! Answers what other members ask, by openraft or by what the replica knows itself.
+//! Handles Raft requests from other members, through openraft or directly.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,14 +14,13 @@ use crate::raft::consensus::Consensus;
 use crate::shard::replica::Replica;
 use crate::transport::{self, BoxFuture};
 
-/// Why a member stops that was put back to an earlier state.
+/// The error of a member whose data was reverted to an earlier state.
 const REVERTED: &str = "entries that this node had acknowledged to its leader are gone: what lies in \
                         its --dir is older than what it last ran with (a restored copy, or a machine \
                         put back to a snapshot?); start it with an empty --dir, and it joins again as \
                         a new member";
 
-/// The last entry that a leader says is agreed, and whether it is of the leader's own term; 0 for none,
-/// or for who says nothing of it.
+/// Returns a request's commit index, or 0, and whether it is in the leader's own term.
 fn agreed_by(request: &Request) -> (u64, bool) {
     let said = match request {
         Request::Append(append) => append.commit.map(|commit| (commit, append.vote)),
@@ -33,14 +32,14 @@ fn agreed_by(request: &Request) -> (u64, bool) {
     said.map_or((0, false), |(commit, vote)| (commit.index.0, commit.term == vote.term))
 }
 
-/// Whether it says that what the asker knows this member to have is not there: a heartbeat names what
-/// the member has acknowledged last, so that is lost.
+/// Whether a heartbeat conflicted. It refers to this member's last acknowledged entry, so that
+/// entry was lost.
 fn has_lost(reply: &Reply) -> bool {
     let is_gone = |outcome: &Option<AppendReply>| matches!(outcome, Some(AppendReply::Conflict));
     matches!(reply, Reply::Heartbeat(reply) if reply.groups.iter().any(|group| is_gone(&group.outcome)))
 }
 
-/// Whether it says that the asker is followed.
+/// Whether the reply accepts the sender as leader.
 fn is_followed(reply: &Reply) -> bool {
     match reply {
         Reply::Append(reply) => *reply == AppendReply::Success,
@@ -52,7 +51,7 @@ fn is_followed(reply: &Reply) -> bool {
 }
 
 impl Replica {
-    /// Answers what another member asks.
+    /// Handles another member's request.
     pub fn answer(self: &Arc<Self>, request: Request) -> BoxFuture<Result<Reply, Refused>> {
         let unavailable = |text: &str| {
             let refused = transport::refused(RefusedCode::Unavailable, text);
@@ -66,7 +65,7 @@ impl Replica {
             Request::TransferLeader(_) => {
                 self.progress.is_aside.load(Ordering::SeqCst) || self.stuck().is_some()
             }
-            // openraft would install it behind the entry that is stuck.
+            // openraft would queue the installation behind the stuck entry.
             Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) => {
                 self.stuck().is_some()
             }
@@ -79,7 +78,7 @@ impl Replica {
             && !append.entries.is_empty()
             && let Some(refusal) = self.log.refusal()
         {
-            // What is left of its log is for votes.
+            // The remaining log space is reserved for votes.
             return unavailable(&refusal.to_string());
         }
         if self.abstains(&request) {
@@ -108,7 +107,7 @@ impl Replica {
         let consensus = consensus.clone();
         let task = async move { consensus.answer(shard, request).await };
         let answer = self.executor.within(|| self.executor.spawn(task));
-        // Here and now, rather than by a thread that would have to be woken.
+        // Drive inline, to avoid waking a thread.
         self.drive();
         let replica = Arc::clone(self);
         Box::pin(async move {
@@ -133,15 +132,14 @@ impl Replica {
         self.view.hear(self.executor.now(), agreed, is_whole, self.known_applied());
     }
 
-    /// Waits until what this node has read back from its log is durable. openraft takes it for that
-    /// from the start, and would tell a leader of entries, and a candidate of a vote, that a loss of
-    /// power can still take.
+    /// Waits until the log read at startup is durable. openraft assumes that it is, and would
+    /// acknowledge entries and votes that a power loss could still undo.
     async fn take_over_log(&self) -> Result<(), Refused> {
         let (sender, receiver) = oneshot::channel();
         self.log.append(&[], Box::new(move |outcome| drop(sender.send(outcome))));
         match receiver.await {
             Ok(Ok(())) => return Ok(()),
-            // Else the node would seem to be well until it is sent the next entry.
+            // Otherwise the node would look healthy until the next append.
             Ok(Err(error)) if error != LogError::Closed => {
                 self.stop(format!("what the log holds could not be made durable: {error}"));
             }
@@ -150,13 +148,13 @@ impl Replica {
         Err(transport::refused(RefusedCode::Unavailable, "the log has failed"))
     }
 
-    /// The last entry applied, as far as openraft says.
+    /// Returns openraft's applied index.
     pub(super) fn known_applied(&self) -> u64 {
         let applied = self.consensus.get().and_then(|consensus| consensus.look().applied());
         applied.map_or(0, |index| index.0)
     }
 
-    /// Puts a peer's pool that has arrived in the place of this node's; the vote that this node has then.
+    /// Installs a received snapshot through openraft, and returns the resulting vote.
     pub(crate) fn take_over(
         self: &Arc<Self>,
         imported: Imported,
@@ -167,7 +165,7 @@ impl Replica {
         async move { asked.await.unwrap_or_else(|| Err("the group has stopped".to_owned())) }
     }
 
-    /// Runs `ask` with the group's consensus, inside the executor, and waits for what comes of it.
+    /// Runs `ask` on the executor with the group's consensus, and awaits its result.
     pub(super) fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         self: &Arc<Self>,
         ask: impl FnOnce(Consensus) -> F,
@@ -180,19 +178,19 @@ impl Replica {
         async move { task?.await.ok() }
     }
 
-    /// Ends its consensus alone, for a test.
+    /// Stops only openraft, for tests.
     #[cfg(test)]
     pub(crate) async fn end_consensus(self: &Arc<Self>) {
         self.ask(|consensus| async move { consensus.stop().await }).await;
     }
 
-    /// Whether clients wait for what was submitted here.
+    /// Whether any submission is queued or in flight.
     pub(crate) fn owes_answers(&self) -> bool {
         !self.queue.lock().is_empty() || !self.in_flight.lock().is_empty()
     }
 
-    /// Ends the replica in order: its consensus, and with that what it holds of the log. Nobody is told that it
-    /// has stopped.
+    /// Shuts the replica down gracefully, releasing its log handles. Does not report a failure to
+    /// the node.
     pub(crate) fn end(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         self.has_left.store(true, Ordering::Release);
         self.refuse_writes("this node has no replica of the shard any more: try again".to_owned());

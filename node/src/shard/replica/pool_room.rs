@@ -1,4 +1,4 @@
-//! What those who propose know of the room in the pool without a look at it, and who waits for more.
+//! The pool's cached free-space state, and waiting for more space.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,26 +7,26 @@ use cairn_engine::Engine;
 use cairn_store::{Demand, Spare};
 use parking_lot::{Condvar, Mutex};
 
-/// Room that is little: all of a batch must find room before any of it frees some.
+/// Free space below this is scarce: a whole batch must fit before any of it frees space.
 const SCARCE_ROOM_BYTES: u64 = 8 << 20;
 
-/// Whoever changes the room takes note of it here, so that whoever asks need not lock the engine.
+/// Free-space flags, updated on each change so that readers need no engine lock.
 #[derive(Default)]
 pub(super) struct PoolRoom {
-    /// Nothing is proposed before another entry has been applied: what those on their way may take
-    /// leaves too little room, and mostly they take far less.
+    /// Proposals wait for the next apply: entries in flight have reserved too much, and usually
+    /// need far less.
     is_promised: AtomicBool,
     is_scarce: AtomicBool,
-    /// The pool's medium has no room for it to grow into.
+    /// The device is too full for the pool to grow.
     is_medium_full: AtomicBool,
-    /// The room that writers wait for.
+    /// The space that writers wait for.
     wanted: Mutex<Option<Demand>>,
-    /// Commits that are over, for who waits for room.
+    /// Counts completed checkpoints, for threads that wait for space.
     commits: (Mutex<u64>, Condvar),
 }
 
 impl PoolRoom {
-    /// Takes note of what there is.
+    /// Refreshes the flags.
     pub(super) fn note(&self, engine: &Engine) {
         let little = Demand::of_any_size(SCARCE_ROOM_BYTES);
         let is_scarce = !engine.store().has_plenty(&little, Spare::Deletes);
@@ -34,17 +34,17 @@ impl PoolRoom {
         self.is_medium_full.store(engine.store().refuses_to_grow(), Ordering::Relaxed);
     }
 
-    /// Whether there was little room after the last entry or commit.
+    /// Whether space was scarce after the last entry or checkpoint.
     pub(super) fn is_scarce(&self) -> bool {
         self.is_scarce.load(Ordering::Relaxed)
     }
 
-    /// Whether the pool's medium has no room for it to grow into.
+    /// Whether the device is too full for the pool to grow.
     pub(super) fn is_medium_full(&self) -> bool {
         self.is_medium_full.load(Ordering::Relaxed)
     }
 
-    /// Whether the room is promised to what is on its way.
+    /// Whether entries in flight have reserved the free space.
     pub(super) fn is_promised(&self) -> bool {
         self.is_promised.load(Ordering::SeqCst)
     }
@@ -53,26 +53,26 @@ impl PoolRoom {
         self.is_promised.store(is_promised, Ordering::SeqCst);
     }
 
-    /// Writers wait for that much.
+    /// Records the space that writers wait for.
     pub(super) fn want(&self, wanted: Demand) {
         *self.wanted.lock() = Some(wanted);
     }
 
-    /// What writers wait for, if they do.
+    /// Takes the space that writers wait for, if any.
     pub(super) fn take_wanted(&self) -> Option<Demand> {
         self.wanted.lock().take()
     }
 
-    /// A commit is over, and what follows it: whoever waits for room looks again.
+    /// Wakes the threads that wait for space, after a checkpoint and its follow-up work.
     pub(super) fn tell_committed(&self) {
         *self.commits.0.lock() += 1;
         self.commits.1.notify_all();
     }
 
-    /// Has `ask` ask for room, and waits for the next commit, `longest` at most. Returns at once what
-    /// `ask` says: false when there is no need to wait.
+    /// Calls `ask` to request space. If that returns true, waits for the next checkpoint, at most
+    /// `longest`. Returns `ask`'s result.
     pub(super) fn await_commit(&self, longest: Duration, ask: impl FnOnce() -> bool) -> bool {
-        // No commit ends unnoticed between the question and the wait.
+        // Lock first, so that no checkpoint is missed between the request and the wait.
         let mut commits = self.commits.0.lock();
         let waits = ask();
         if waits {

@@ -1,4 +1,4 @@
-//! How far a replica has applied what its group has agreed on, for those who do not want to wait for the engine.
+//! A replica's apply progress, readable without the engine lock.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::Replica;
 use super::scripting::HOLD;
 
-/// What is known of the entry that was applied last, and of the one that is being applied.
+/// The last applied entry, and the one being applied.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// The term of the last entry applied: that of its leader.
@@ -20,20 +20,20 @@ pub(super) struct Progress {
     pub(super) index: AtomicU64,
     /// The index of the last entry whose operations have begun: readers may have seen a part of it.
     pub(super) begun: AtomicU64,
-    /// Tells that `index` has risen.
+    /// Notified when `index` advances.
     risen: Notify,
-    /// The next one is being applied aside, or none may be applied yet.
+    /// An apply is offloaded to another thread, or applying is suspended.
     pub(super) is_aside: AtomicBool,
-    /// Whoever applies it has let go of the engine in the middle of it.
+    /// An entry is partly applied, and the engine lock may be released meanwhile.
     pub(super) is_halfway: AtomicBool,
-    /// What it may take of the pool, aside or not.
+    /// The pool space reserved for the entry being applied.
     pub(super) demand: Mutex<Demand>,
     /// The long script or write that other writes wait for.
     pub(super) long_work: super::long_work::Board,
 }
 
 impl Progress {
-    /// Of a replica that has applied this entry last.
+    /// Starts at the given applied entry.
     pub(super) fn new((term, index): (Term, LogIndex)) -> Progress {
         Progress {
             term: AtomicU64::new(term.0),
@@ -59,10 +59,10 @@ impl Replica {
         self.is_aside() || self.owes_answers()
     }
 
-    /// Takes note of the last entry applied, for those who do not want to wait for the engine.
+    /// Publishes the last applied entry.
     pub(crate) fn note_applied(&self, term: Term, index: LogIndex) {
         let before = self.progress.term.swap(term.0, Ordering::AcqRel);
-        // A thread that sees an entry applied also sees its deliveries for clients that wait.
+        // A thread that sees an entry applied also sees its deliveries.
         let has_found = self.waiters.note_applied(index);
         self.progress.index.store(index.0, Ordering::Release);
         self.progress.risen.notify_waiters();
@@ -98,12 +98,13 @@ impl Replica {
         }
     }
 
-    /// Whether a reader would wait for long: an entry is applied aside, or a trial is in one long command.
+    /// Whether a reader would block for long: an apply is offloaded, or a dry run is in a slow
+    /// command.
     pub(crate) fn is_engine_taken(&self) -> bool {
         self.is_aside() || self.scripting.is_running() && !self.engine.is_free_within(4 * HOLD)
     }
 
-    /// Ends the script that takes long, if there is one, as SCRIPT KILL does.
+    /// Kills the running slow script, if any, like SCRIPT KILL.
     pub fn end_script(&self) {
         self.read_data().running().kill(Db(0));
     }

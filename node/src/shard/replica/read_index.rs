@@ -1,9 +1,10 @@
-//! A follower may answer a read with a state that its leader had at some moment since the read arrived.
+//! A follower may answer a read with any state that its leader had after the read arrived.
 //!
-//! The leader's [`ReadIndex`] is the lower bound. There is an upper one, too. A follower may apply an entry before its
-//! leader does, and a client that saw it here could next read older data there. So a read counts only if the leader is
-//! known to have applied all that the read may have seen. Under steady writes that would rarely hold, so a follower
-//! puts later commits off for a moment while reads are under way. Only speed depends on that.
+//! The leader's [`ReadIndex`] is the lower bound. There is also an upper bound: a follower may
+//! apply an entry before its leader does, and a client that saw it here could then read older data
+//! there. So a read is valid only if the leader is known to have applied all that it may have seen.
+//! That would rarely hold under steady writes, so a follower briefly defers later commits while
+//! reads are pending. The deferral affects only performance.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,25 +19,27 @@ use parking_lot::Mutex;
 use super::Replica;
 use crate::raft::runtime;
 
-/// A leader waits so long for the end of an entry that it is applying. The answer for other shards waits with it.
+/// How long a leader waits for the entry being applied. This also delays the reply for other
+/// shards.
 const ENDS_WITHIN: Duration = Duration::from_millis(2);
-/// A commit is put off for this long, and twice that at most, unless an answer brings it sooner.
+/// A commit is deferred this long, at most twice that, unless a read index covers it sooner.
 const HELD_FOR: Duration = Duration::from_millis(5);
-/// After a miss reads are forwarded for so many times as long as it cost. That doubles with each miss in a row.
+/// After a miss, reads are forwarded for this multiple of its cost, doubling with each consecutive
+/// miss.
 const PAUSE_FACTOR: u32 = 16;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 10;
 
-/// A leader, and an entry that it has said to be agreed.
+/// A leader's vote and commit index.
 type Commit = (Vote, LogId);
 
-/// The state of a follower's fresh reads.
+/// The state of linearizable follower reads.
 #[derive(Default)]
 pub(super) struct FollowerReads {
-    /// The greatest index that a leader has said to have applied. No later leader answers with less.
+    /// The highest applied index reported by a leader. No later leader reports less.
     leader_applied: AtomicU64,
-    /// Questions whose reads are not done.
+    /// Number of read index requests with pending reads.
     asking: AtomicUsize,
     commits: Mutex<Commits>,
     /// Reads are forwarded until then, in nanoseconds of the executor's clock; 0 for no pause.
@@ -46,13 +49,13 @@ pub(super) struct FollowerReads {
 
 #[derive(Default)]
 struct Commits {
-    /// The one of `leader_applied`.
+    /// The commit that corresponds to `leader_applied`.
     answered: Option<Commit>,
-    /// The last one that was put off, for as long as a task sees to it.
+    /// The last deferred commit, while a task is scheduled to release it.
     held: Option<Commit>,
 }
 
-/// A replica whose leader is asked. It puts commits off while this lives.
+/// A guard for a pending read index request. The replica defers commits while it lives.
 #[derive(Debug)]
 pub(crate) struct Asking(Arc<Replica>);
 
@@ -74,7 +77,8 @@ impl Drop for Asking {
 }
 
 impl Replica {
-    /// As the leader: a state with all that any client was told before this call. None if it cannot say that soon.
+    /// On the leader: returns a read index that covers all earlier replies, or `None` if that is
+    /// not possible promptly.
     pub(crate) async fn read_index(self: &Arc<Self>) -> Option<ReadIndex> {
         self.hurry_followers();
         let (term, lease) = (self.term(), self.lease());
@@ -111,7 +115,7 @@ impl Replica {
         until != 0 && self.executor.now().nanos() < until
     }
 
-    /// Has reads forwarded for a while, because one has `lost` some time by being tried here.
+    /// Forwards reads for a while, after a local attempt wasted the time `lost`.
     pub(crate) fn note_read_missed(&self, lost: Duration) {
         if self.are_reads_paused() {
             return;
@@ -122,7 +126,7 @@ impl Replica {
         self.follower_reads.paused_until.store(until.nanos(), Ordering::Relaxed);
     }
 
-    /// Ends a row of misses.
+    /// Resets the count of consecutive misses.
     pub(crate) fn note_read_in_time(&self) {
         let reads = &self.follower_reads;
         if reads.misses_in_a_row.load(Ordering::Relaxed) > 0 && !self.are_reads_paused() {
@@ -131,14 +135,15 @@ impl Replica {
         }
     }
 
-    /// Whether a leader has applied all that a read may have seen here. To be asked after the read.
+    /// Whether a leader has applied all that a local read may have seen. Call after the read.
     #[inline]
     pub(crate) fn is_covered_by_leader(&self) -> bool {
         let leader_applied = &self.follower_reads.leader_applied;
         self.visible().0 <= leader_applied.load(Ordering::Acquire) && self.is_sound()
     }
 
-    /// Takes a leader's answer, and applies the entries up to it: their commit may not have been sent yet.
+    /// Records a read index and applies the entries up to it, whose commit may not have been sent
+    /// yet.
     pub(crate) fn follow_read_index(self: &Arc<Self>, leader: NodeId, applied: LogId) {
         let commit = (Vote { term: applied.term, node: Some(leader), committed: true }, applied);
         let (reads, index) = (&self.follower_reads, applied.index.0);
@@ -153,8 +158,8 @@ impl Replica {
         }
     }
 
-    /// Gives the consensus the empty append that the leader would send for a commit. It does nothing where the entry
-    /// has yet to arrive.
+    /// Feeds openraft the empty append that the leader would send for this commit. No effect if the
+    /// entry has not arrived.
     fn tell_commit(&self, (vote, id): Commit) -> Option<impl Future<Output = ()> + Send + use<>> {
         let consensus = self.consensus.get().filter(|_| self.applied() < id.index)?;
         let look = consensus.look();
@@ -166,7 +171,8 @@ impl Replica {
         Some(async move { drop(consensus.answer(shard, Request::Append(append)).await) })
     }
 
-    /// While reads are under way, a leader's message commits what that leader has answered last, and no more.
+    /// While follower reads are in flight, caps the commit index of a leader's message at that
+    /// leader's last read index.
     pub(super) fn hold_back_commit(&self, mut request: Request) -> Request {
         if self.follower_reads.asking.load(Ordering::Relaxed) == 0 {
             return request;

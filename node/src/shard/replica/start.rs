@@ -1,4 +1,4 @@
-//! With whom a replica agrees, and how it starts.
+//! Replica configuration and startup.
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,25 +41,25 @@ use crate::shard::replica::filling::Filling;
 use crate::shard::waiters::Waiters;
 use crate::transport::SharedTransport;
 
-/// With whom a replica agrees.
+/// How a replica reaches consensus.
 pub enum ReplicaConfig {
-    /// With nobody: this node is its only voter, and leads it at once.
+    /// Standalone: this node is the only voter and becomes leader immediately.
     Alone,
-    /// With others, over this transport. A group that has neither log nor pool yet begins with the
-    /// members in `first`, each with the address of its peer port, where that is given.
+    /// Member of a Raft group. A group without log or pool is bootstrapped with the members in
+    /// `first`, if given.
     Member {
-        /// The way to them.
+        /// Transport to the other members.
         transport: SharedTransport,
-        /// The first members of a group that is being born.
+        /// Initial members of a new group, with their peer addresses.
         first: Option<Vec<(NodeId, String)>>,
-        /// It has been a voter before: what it then promised must still be here.
+        /// The replica has been a voter before, so its vote and log must still exist.
         has_voted: bool,
-        /// Bytes of entries that its log keeps for members that were away; one that was away for
-        /// longer gets the whole pool.
+        /// Log bytes retained for lagging members. A member that is further behind needs a snapshot
+        /// transfer.
         keep_bytes: u64,
-        /// How it makes sure that it still leads when it answers a read.
+        /// How the leader confirms its leadership for reads.
         reads: Reads,
-        /// How far apart the members are.
+        /// Raft timeouts, scaled to the latency between members.
         timeouts: Timeouts,
     },
 }
@@ -73,33 +73,33 @@ impl ReplicaConfig {
     }
 }
 
-/// What a replica is made of: after recovery.
+/// The recovered state from which a replica is built.
 pub struct ReplicaParts {
     /// The shard.
     pub shard: ShardId,
     /// This node.
     pub node: NodeId,
-    /// This boot of the machine, or zeros.
+    /// The machine's boot id, or zeros.
     pub boot_id: [u8; 16],
-    /// The last run's writes are known to be here, whatever boot that was.
+    /// All writes of the previous run are known to be on disk, regardless of the boot id.
     pub has_all: bool,
-    /// The engine, at an entry that the log holds or purged.
+    /// The engine. Its last applied entry is in the log or has been purged.
     pub engine: Engine,
-    /// Where its pool lies.
+    /// Location of the pool.
     pub location: Arc<dyn PoolLocation>,
     /// The log.
     pub log: Arc<Log>,
-    /// What runs openraft's tasks, and whose time and chance it lives by.
+    /// Runs openraft's tasks and provides time and randomness.
     pub executor: Arc<Executor>,
 }
 
 impl Replica {
-    /// A replica, started. `on_stop` is told once when it stops because its log or its pool failed;
-    /// `stats` take the holds of the write lock, the first those of applying, the second those of
-    /// the thread that commits. Alone it leads when this returns, and has applied what its log holds.
+    /// Starts a replica. `on_stop` is called once if it stops because its log or pool failed.
+    /// `stats` record write lock hold times: the first for the apply path, the second for the
+    /// checkpointer. On return, a standalone replica is leader and has applied its whole log.
     ///
     /// # Errors
-    /// It could not start, or not elect itself; or a member has lost what it promised.
+    /// Startup or self-election failed, or a member has lost its persistent Raft state.
     pub fn start(
         parts: ReplicaParts,
         config: ReplicaConfig,
@@ -111,7 +111,8 @@ impl Replica {
         let has_all = parts.has_all;
         let vote = log.vote(shard);
         let is_new = vote.is_none() && parts.engine.store().membership().is_empty();
-        // One that died between the first entry and its first vote has begun: it goes on.
+        // A replica that crashed between its first entry and its first vote is already
+        // bootstrapped.
         let is_unborn = is_new && log.last(shard).is_none();
         let is_lazy = log.is_lazy();
         let kept = vote.as_deref().and_then(Vote::decode);
@@ -131,14 +132,14 @@ impl Replica {
         let kept_in = Arc::clone(&log);
         let log = LogStore::new(log, shard, boot_id, on_error);
         let weak: Weak<Replica> = Arc::downgrade(&replica);
-        // It was a voter, and nothing is here.
+        // Set if a former voter has lost all its state.
         let mut is_gone = false;
-        // Nobody else runs the tasks while the driver's lock is held.
+        // Holding the driver lock keeps other threads from running the tasks.
         let driver = replica.driver.lock();
         replica.executor.block_on(async {
             let (transport, first) = match config {
                 ReplicaConfig::Alone => {
-                    // It is set here alone.
+                    // Only set here.
                     let _ = replica.alone.set(Alone::lead(log, node, weak).await?);
                     replica.view.lead_for_ever();
                     return Ok(());
@@ -156,7 +157,7 @@ impl Replica {
                 }
             };
             replica.waiters.share();
-            // It is set here alone.
+            // Only set here.
             let _ = replica.transport.set(Arc::clone(&transport));
             let (quorum, pacing) = (Arc::clone(&replica.quorum), Arc::clone(&replica.pacing));
             let positions = Arc::clone(&replica.retention.positions);
@@ -165,13 +166,13 @@ impl Replica {
             let machine = StateMachine::new(weak);
             let consensus = Consensus::start(node, timeouts, network, log, machine).await?;
             let [votes_alone, is_only] = consensus.is_by_itself(node).await;
-            // Nobody else counts on the last second of one that has nobody else.
+            // No peer depends on the unsynced log tail of a sole member.
             vote::check_kept(is_gone, kept, boot_id, is_lazy && !is_only && !has_all)?;
             vote::cast_again(&kept_in, shard, boot_id)?;
             if let Some(first) = first.filter(|_| is_unborn && !replica.filling.is_on()) {
                 consensus.begin(first).await?;
             }
-            // It is set here alone.
+            // Only set here.
             let _ = replica.consensus.set(consensus);
             if has_voted {
                 replica.abstain(votes_alone && !replica.filling.is_on());
@@ -186,7 +187,7 @@ impl Replica {
         Ok(replica)
     }
 
-    /// A replica for reading alone: its log cannot be applied, for `reason`.
+    /// Creates a read-only replica whose log cannot be applied, for `reason`.
     pub fn halted(
         parts: ReplicaParts,
         stats: [Arc<Stats>; 2],
@@ -257,12 +258,12 @@ impl Replica {
         })
     }
 
-    /// Has somebody drive when a task is woken from elsewhere: whoever waits for a reply, or else
-    /// the replica's own thread.
+    /// Ensures that the replica is driven when a task is woken externally: by a connection waiting
+    /// for a reply, or else by the driver thread.
     fn hear_the_bell(self: &Arc<Self>) {
         let (weak, executor) = (Arc::downgrade(self), Arc::downgrade(&self.executor));
         self.executor.set_bell(Box::new(move || {
-            // While an entry is applied aside whoever waits may be waiting for the engine.
+            // During an offloaded apply, the waiting connection may be blocked on the engine lock.
             let replica =
                 weak.upgrade().filter(|replica| !replica.progress.is_aside.load(Ordering::SeqCst));
             let waiting = replica.and_then(|replica| {

@@ -1,4 +1,4 @@
-//! A group of one: what it does when it is full, torn or stopped.
+//! Tests of a standalone replica that is full, fragmented or stopped.
 
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
@@ -30,7 +30,7 @@ fn group(dir: &std::path::Path) -> Arc<Replica> {
     group_and_committer(dir).0
 }
 
-/// An entry's bytes, to which so many operations are to be added.
+/// Returns the encoded header of an entry with `count` operations.
 pub(crate) fn begun_entry(count: u32, now_ms: u64) -> Vec<u8> {
     let mut entry = Vec::new();
     let header = EntryHeader {
@@ -101,7 +101,7 @@ fn no_epoch_ends_inside_an_entry() {
     assert_eq!(sealed.into_inner(), 1);
 }
 
-/// Those of its submissions that were applied are answered, the others refused: nobody waits.
+/// Applied submissions get their replies and the rest are rejected.
 #[test]
 fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -130,8 +130,8 @@ fn an_entry_that_fails_half_way_leaves_nobody_waiting() {
     assert!(replies[1..].iter().all(|reply| reply.starts_with(b"-MISCONF")), "{replies:?}");
 }
 
-/// As in a cache that is full and torn: what lives is what the limit admits, and of the pool
-/// itself little is left, for what has died does not come back.
+/// Models a full, fragmented cache: live data is at the limit, and the pool has little free space
+/// because dead blocks are not reclaimed.
 #[test]
 #[ignore = "slow"]
 fn no_more_is_evicted_at_once_than_the_pool_has_room_for() {
@@ -204,7 +204,7 @@ fn what_comes_late_to_a_stopped_group_is_refused_and_waits_for_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let group = group(dir.path());
     group.stop("the medium is gone".to_owned());
-    // Whoever waited for room, and whoever came, had looked before it stopped.
+    // Both the wait for space and the new submission checked the state before the stop.
     group.pool_room.set_promised(true);
     group.pace.pause();
     let submission = set(b"key", b"value");
@@ -249,8 +249,8 @@ fn nothing_is_sealed_of_an_entry_that_failed_half_way() {
     assert!(group.seal().is_none());
 }
 
-/// The machine's clock was an hour ahead: a write that comes when it is right expires when it says, and a
-/// restart remembers.
+/// The system clock was an hour ahead. A write after the correction gets the right expiry, and the
+/// correction survives a restart.
 // Promise: consistency.md#expiry-and-clocks
 #[test]
 fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
@@ -258,7 +258,7 @@ fn a_clock_that_was_ahead_is_set_back_by_the_next_write() {
     let dir = tempfile::tempdir().expect("a directory");
     let (before, mut committer) = group_and_committer(dir.path());
     let ahead_ms = before.wall_ms() + HOUR_MS;
-    // Without a new entry there would be nothing to commit.
+    // Without a new entry there would be nothing to checkpoint.
     let first = set(b"first", b"v");
     before.submit(&first);
     start::block_on(first.wait(&before));
@@ -332,12 +332,12 @@ fn pieces_that_are_staged_at_once_are_in_the_log_as_any_others() {
     }
 }
 
-/// Has a batch's connection look once whether it is answered, and drive for that.
+/// Polls a submission once, driving the replica. Returns whether it is done.
 fn poll_once(submission: &Submission, group: &Arc<Replica>, waker: &Waker) -> bool {
     pin!(submission.drive_until_done(group)).poll(&mut Context::from_waker(waker)).is_ready()
 }
 
-/// Else the clients of one thread would wait for as long as another thread has writes.
+/// Otherwise one thread's clients would starve while another thread keeps writing.
 #[test]
 fn a_connection_leaves_later_batches_to_their_owners() {
     struct Meanwhile(Arc<Submission>, Arc<Replica>);
@@ -356,7 +356,7 @@ fn a_connection_leaves_later_batches_to_their_owners() {
     assert!(poll_once(&later, &group, Waker::noop()));
 }
 
-/// The replica's own thread may find the driver's lock taken, and then sleeps for a tenth of a second.
+/// The driver thread may find the driver lock taken, and then sleeps for 100 ms.
 #[test]
 fn a_slow_script_needs_no_driver_but_its_connection() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");

@@ -1,6 +1,6 @@
-//! What the threads beside the writers do to a replica's pool, each under one short hold of the
-//! engine: ending epochs, freeing, moving, giving back, exchanging it for a peer's; and the pace at
-//! which writers have that done.
+//! Pool maintenance for background threads: sealing epochs, reclaiming, compacting, shrinking and
+//! replacing the pool. Each step holds the engine lock briefly. Also the checkpoint pacing of
+//! writers.
 
 use std::sync::atomic::Ordering;
 
@@ -20,40 +20,41 @@ use crate::shard::eviction;
 use crate::shard::pinned_read::PinnedRoot;
 use crate::shard::replica::{EpochSize, Replica};
 
-/// Places of dead blocks made free under one hold: some 100 us.
+/// Dead blocks recycled per lock hold: about 100 us.
 const RECYCLE_BLOCKS: usize = 1024;
-/// Nodes of dropped trees freed between two looks at the clock, and for how long under one hold.
+/// Nodes of dropped trees freed between clock checks, and the time budget per lock hold.
 const RECLAIM_NODES: usize = 8;
 const RECLAIM_NANOS: u64 = 100_000;
-/// Bytes of entries moved to the log's end after a commit, where few of them keep much of it.
+/// Bytes of entries relocated to the log tail after a checkpoint, when a few entries pin much of
+/// the log.
 const RELOCATED_BYTES: usize = 4 << 20;
-/// Blocks that evacuation looks at between two looks at the clock.
+/// Blocks that compaction visits between clock checks.
 const EVACUATE_BLOCKS: usize = 56;
 
 impl Replica {
-    /// How a peer's pool is opened here.
+    /// Returns the options for opening a pool received from a peer.
     pub(crate) fn pool_options(&self) -> PoolOptions {
         let engine = self.read();
-        // Since then the limit may have come to be filled.
+        // The peer's pool may have switched to filling the limit in the meantime.
         let capacity_bytes = pool_bytes(engine.store().limit_bytes());
         PoolOptions {
             capacity_bytes: capacity_bytes.max(engine.store().usage().capacity_bytes),
-            // The peer's comes with its pool.
+            // The hash key comes with the peer's pool.
             new_hash_key: [0, 0],
             new_uuid: entropy::random_16(),
         }
     }
 
-    /// Has the pool committed without waiting for the epoch's time.
+    /// Requests a checkpoint without waiting for the epoch interval.
     pub(crate) fn commit_soon(&self) {
         self.pace.hurry();
     }
 
-    /// Ends the pool's epoch for a commit; None when nothing has changed. From here until
-    /// [`Replica::resume`] a full epoch of further writes makes writers wait.
+    /// Seals the current epoch for a checkpoint. Returns `None` if nothing has changed. Until
+    /// [`Replica::resume`], writers stall once they have filled another epoch.
     pub(crate) fn seal(&self) -> Option<Sealed> {
         let mut engine = self.engine.write();
-        // An epoch ends between two entries: a replay applies the next one from its start.
+        // Epochs must end on entry boundaries, because replay applies whole entries.
         while self.progress.is_halfway.load(Ordering::Relaxed) || self.failures.is_held() {
             if self.stopped.load(Ordering::Acquire) || self.failures.is_held() {
                 return None;
@@ -69,8 +70,7 @@ impl Replica {
         sealed
     }
 
-    /// What is there now, held for a read that takes long and needs no lock; `stats` are the
-    /// calling thread's.
+    /// Pins the current root for a slow, lock-free read. `stats` belong to the calling thread.
     pub fn pin(&self, stats: &Stats) -> PinnedRoot {
         self.engine.pin(|engine| {
             let start = clock::now();
@@ -80,8 +80,8 @@ impl Replica {
         })
     }
 
-    /// Hands the pool what a commit has made durable; false when that was another pool, whose place
-    /// this one took meanwhile.
+    /// Tells the pool that a checkpoint is durable. Returns false if the pool has been replaced
+    /// since.
     pub(crate) fn release(&self, published: Published) -> bool {
         let mut engine = self.engine.write();
         let start = clock::now();
@@ -91,8 +91,8 @@ impl Replica {
         is_this
     }
 
-    /// Puts another pool, which `committer` commits, in the place of this one's. No entry may be
-    /// half applied.
+    /// Replaces the pool with `store`, checkpointed by `committer`. No entry may be partially
+    /// applied.
     pub(crate) fn replace(&self, store: Store, committer: Committer) {
         let (term, index) = store.applied();
         self.leave_in_flight();
@@ -110,11 +110,11 @@ impl Replica {
         self.note_applied(term, index);
         self.upkeep.hold(Hold::Write, clock::nanos_since(start));
         drop(engine);
-        // Unmapping takes its time.
+        // Unmapping is slow, so it happens outside the lock.
         drop((old, unused));
     }
 
-    /// Has the log forget the entries up to `upto`, which a peer's pool has brought.
+    /// Purges the log up to `upto`, which an installed snapshot covers.
     pub(crate) fn begin_behind(&self, upto: LogId) -> Result<(), String> {
         self.retention.begin_behind(upto);
         if self.failures.is_held() {
@@ -123,27 +123,28 @@ impl Replica {
         self.log.purge(self.shard, upto).map_err(|error| error.to_string())
     }
 
-    /// Whether the pool is one that the replica has fetched by itself, and has the entries up to `upto`.
+    /// Returns whether the replica pulled its pool from a peer and that pool covers `upto`.
     pub(crate) fn has_pulled(&self, upto: LogIndex) -> bool {
         upto.0 < self.failures.pulled_upto.load(Ordering::Relaxed)
     }
 
-    /// The committer of a pool that took this one's place since it was last asked for.
+    /// Takes the new pool's checkpointer, if the pool was replaced since the last call.
     pub(crate) fn take_committer(&self) -> Option<Committer> {
         self.replaced.lock().take()
     }
 
-    /// Has writers wait until the next [`resume`](Self::resume).
+    /// Stalls writers until the next [`resume`](Self::resume).
     pub(crate) fn pause(&self) {
         self.pace.pause();
     }
 
-    /// The commit is over: lets writers that had to wait go on.
+    /// Resumes stalled writers after a checkpoint.
     pub(crate) fn resume(&self) {
         self.pace.note_committed();
         self.pool_room.tell_committed();
         if let Some(nanos) = self.pace.resume() {
-            // Whoever commits must not drive: others would keep it busy, and nothing would commit.
+            // The checkpointer must not drive the replica: writers would keep it busy and starve
+            // checkpoints.
             let first = self.queue.lock().front().cloned();
             if let Some(first) = first {
                 self.upkeep.count(Counter::room_waits, 1);
@@ -153,7 +154,7 @@ impl Replica {
         }
     }
 
-    /// Frees some of what was dropped; says whether there is more.
+    /// Frees part of the dropped trees. Returns whether more remain.
     pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
         let mut engine = self.engine.write();
         let start = clock::now();
@@ -162,15 +163,15 @@ impl Replica {
             more = engine.store_mut().reclaim(RECLAIM_NODES)?;
         }
         if eviction::borrowed_bytes(&engine) < borrowed_bytes {
-            // The last snapshot is gone, and no entry may come that would notice.
+            // The last snapshot is gone, and there may be no further entry to update the capacity.
             Replica::follow_limit(&mut engine);
         }
         self.upkeep.hold(Hold::Write, clock::nanos_since(start));
         Ok(more)
     }
 
-    /// Does some of a pass of evacuation, beginning one if none is under way; with `last_resort` it
-    /// takes room that is otherwise left to writers.
+    /// Runs one step of a compaction pass, starting a pass if needed. With `last_resort`, uses
+    /// space normally reserved for writers.
     pub(crate) fn evacuate(
         &self,
         pass: &mut Evacuation,
@@ -188,17 +189,17 @@ impl Replica {
         Ok(progress)
     }
 
-    /// Gives a pass of evacuation up.
+    /// Cancels a compaction pass.
     pub(crate) fn stop_evacuation(&self, pass: &mut Evacuation) {
         self.engine.write().store_mut().stop_evacuation(pass);
     }
 
-    /// Gives a pass of evacuation up that met what the next one would meet again.
+    /// Abandons a compaction pass after a failure that the next pass would hit too.
     pub(crate) fn abandon_evacuation(&self, pass: &mut Evacuation) {
         self.engine.write().store_mut().abandon_evacuation(pass);
     }
 
-    /// Gives some of the free end of the pool's file back; says whether there is more.
+    /// Truncates part of the pool file's free tail. Returns whether more remains.
     pub(crate) fn shrink(&self) -> Result<bool, StoreError> {
         let mut engine = self.engine.write();
         let start = clock::now();
@@ -207,7 +208,7 @@ impl Replica {
         more
     }
 
-    /// Makes some places free again that commits have released; says whether there are more.
+    /// Recycles some dead blocks released by checkpoints. Returns whether more remain.
     pub(crate) fn recycle(&self) -> bool {
         let mut engine = self.engine.write();
         let start = clock::now();
@@ -216,18 +217,17 @@ impl Replica {
         more
     }
 
-    /// Has the log purged up to `upto`, of which a committed root and the one before it have no
-    /// more need.
+    /// Allows purging the log up to `upto`, which the last two checkpoints no longer need.
     pub(crate) fn purge(&self, upto: LogId) {
         if self.log.is_sparse() && !self.log.is_short() {
-            // An error of the log is told to whoever appends next.
+            // The next append reports any log error.
             let _ = self.log.relocate(RELOCATED_BYTES);
         }
         self.retention.note_committed(upto, self.pace.applied_bytes());
         self.purge_unneeded();
     }
 
-    /// Has those entries purged that neither the pool nor a member needs any more.
+    /// Purges the entries that neither the pool nor any member needs.
     pub(crate) fn purge_unneeded(&self) {
         let is_full = self.is_medium_full() || self.log.refusal().is_some();
         let pool_bytes = self.read().store().usage().extents_bytes;
@@ -253,14 +253,15 @@ impl Replica {
         self.pace.set_epoch_size(size);
     }
 
-    /// Whether there was little room after the last entry or commit: a batch had better be small.
+    /// Returns whether space was low after the last entry or checkpoint. If so, batches should be
+    /// small.
     #[inline]
     pub fn is_room_scarce(&self) -> bool {
         self.pool_room.is_scarce()
     }
 
-    /// The room that writers wait for, if they do. Until they do not, commits free
-    /// what has died as soon as they can.
+    /// Returns the space that writers are waiting for, if any. While they wait, checkpoints free
+    /// dead blocks as early as possible.
     pub(crate) fn room_wanted(&self) -> Option<Demand> {
         let wanted = self.pool_room.take_wanted();
         let mut engine = self.engine.write();
@@ -274,16 +275,16 @@ impl Replica {
         wanted
     }
 
-    /// Whether the pool has that room now.
+    /// Returns whether the pool can satisfy `wanted` now.
     pub(crate) fn look_for_room(&self, wanted: &Demand) -> Result<bool, StoreError> {
         self.engine.write().store_mut().look_for_room(wanted, Spare::Deletes)
     }
 
-    /// Has what the pool may take follow the limit, up and down. Not while replaying: what was
-    /// acknowledged found room under whatever was the limit then.
+    /// Adjusts the pool's capacity to the memory limit. Not for replay: acknowledged writes were
+    /// admitted under the limit of their time.
     pub(super) fn follow_limit(engine: &mut Engine) {
         let (limit_bytes, usage) = (engine.store().limit_bytes(), engine.store().usage());
-        // A lower limit admits less content, but a pool needs room to work in.
+        // A lower limit admits less data, but the pool still needs working space.
         let capacity_bytes = engine.store().capacity_under(limit_bytes.max(MEMORY_MIN))
             + eviction::borrowed_bytes(engine);
         if limit_bytes != 0 && capacity_bytes != usage.capacity_bytes {

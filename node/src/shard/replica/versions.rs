@@ -1,4 +1,4 @@
-//! The newest engine that every member of the group has.
+//! Tracks the highest engine version that all group members support.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +9,7 @@ use cairn_protocol::ids::ShardId;
 use crate::shard::replica::Replica;
 
 impl Replica {
-    /// The newest engine that every member is known to have.
+    /// Returns the highest engine version that all members are known to support.
     pub(crate) fn engine_version(&self) -> u16 {
         match self.is_alone() {
             true => ENGINE_VERSION,
@@ -17,33 +17,34 @@ impl Replica {
         }
     }
 
-    /// Whether this node need not refuse what needs an engine of that version: a member that has an older one
-    /// would stop at it. Whoever follows leaves that to the leader.
+    /// Returns whether this node may accept a command that needs `engine_version`. An older member
+    /// would halt on it. Followers leave the check to the leader.
     pub fn takes_version(&self, engine_version: u16) -> bool {
         !self.leads() || self.have_all(engine_version)
     }
 
-    /// The last check before the log. A node lets a new command pass while it follows the first shard, and may lead
-    /// the command's own shard, now or after an election. All builds with shards have the second engine.
+    /// Final version check before logging. A node accepts a new command while it follows the first
+    /// shard, but may lead the command's shard, now or after an election. All builds with sharding
+    /// support engine version 2.
     pub(super) fn may_log(&self, engine_version: u16) -> bool {
         engine_version <= self.cluster_version().max(2) || self.have_all(engine_version)
     }
 
-    /// Whether every member is known to have that engine.
+    /// Returns whether all members are known to support `engine_version`.
     pub(super) fn have_all(&self, engine_version: u16) -> bool {
         engine_version <= self.engine_version() || engine_version <= self.note_upgraded()
     }
 
-    /// Takes note of the newest engine that every member has. The pool shows what each of them had once, so that one
-    /// which is down now need not say it again.
+    /// Recomputes and returns the common engine version. The pool records versions that all members
+    /// once supported, so a member that is down need not announce its version again.
     pub(super) fn note_upgraded(&self) -> u16 {
-        // The caller may be in a run of reads.
+        // The caller may already hold the read lock.
         let engine = self.engine.read_recursive();
         let store = engine.store();
         let (switched, had_third, is_filled) =
             (engine.switched_version(), store.needs_third_engine(), store.fills_limit());
         drop(engine);
-        // Versions from 4 on count only from their switch on.
+        // Versions 4 and later take effect only with their switch entry.
         let found = if let Some(version) = switched {
             version
         } else if had_third || self.is_cluster_upgraded() || self.others_know(ENGINE_3, || false) {
@@ -56,14 +57,14 @@ impl Replica {
         self.common_version.fetch_max(found, Ordering::Relaxed).max(found)
     }
 
-    /// Takes note of a switch that has just been applied, for a caller that holds the engine.
+    /// Records a version switch that was just applied. For callers that hold the engine lock.
     pub(super) fn note_switch(&self, engine: &Engine) {
         if let Some(version) = engine.switched_version().filter(|it| *it > self.engine_version()) {
             self.common_version.fetch_max(version, Ordering::Relaxed);
         }
     }
 
-    /// The engine version of the last switch that is applied here. It never waits for the engine.
+    /// Returns the engine version of the last applied switch. Never blocks on the engine lock.
     pub(crate) fn switched_version(&self) -> Option<u16> {
         let known = self.common_version.load(Ordering::Relaxed);
         let known = (known >= FOURTH_ENGINE).then_some(known);
@@ -73,26 +74,28 @@ impl Replica {
         known.max(self.engine.try_read_recursive().and_then(|engine| engine.switched_version()))
     }
 
-    /// Whether no switch is applied here yet, although no member is known to be too old for one.
+    /// Returns true if no switch has been applied yet and no member is known to be too old for one.
     pub(crate) fn expects_switch(&self) -> bool {
         self.switched_version().is_none() && self.others_know(ENGINE_4, || true)
     }
 
-    /// Whether every node of the cluster has the fourth engine, and so receipts and the names of databases.
+    /// Returns whether all cluster nodes support engine version 4, which adds dedup records and
+    /// named databases.
     pub(crate) fn all_have_fourth_engine(&self) -> bool {
         let is_known = self.engine_version() >= FOURTH_ENGINE || self.is_cluster_upgraded();
-        // A busy engine is waited for: a wrong "no" would refuse a name, or send a batch that cannot be repeated.
+        // Block on a busy engine: a false negative would reject a database name, or send a batch
+        // that cannot be retried.
         let has_switched = || self.engine.read_recursive().store().has_fourth_engine();
         is_known || has_switched() && self.note_upgraded() >= FOURTH_ENGINE
     }
 
-    /// Takes note that the first shard has switched to `version`: every node of the cluster has that engine, also one
-    /// that is down, and no older one is let in.
+    /// Records that the first shard has switched to `version`. All cluster nodes support it,
+    /// including those that are down, and older nodes cannot join.
     pub(crate) fn note_cluster_version(&self, version: u16) {
         self.membership.cluster_version.fetch_max(version, Ordering::Relaxed);
     }
 
-    /// The version noted there, or 0.
+    /// Returns the recorded cluster version, or 0.
     pub(super) fn cluster_version(&self) -> u16 {
         self.membership.cluster_version.load(Ordering::Relaxed)
     }
@@ -101,7 +104,8 @@ impl Replica {
         self.cluster_version() >= FOURTH_ENGINE
     }
 
-    /// Whether all other members know `feature`; `unheard` answers for one that has not said what it knows.
+    /// Returns whether all other members support `feature`. `unheard` decides for members that have
+    /// not sent a hello.
     pub(super) fn others_know(&self, feature: u64, unheard: impl Fn() -> bool) -> bool {
         let Some(transport) = self.transport.get().filter(|_| !self.is_alone()) else {
             return true;

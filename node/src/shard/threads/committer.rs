@@ -1,6 +1,6 @@
-//! Commits the pools of a node's replicas in the background: seals an epoch under the lock, makes it durable outside of
-//! it, purges the log behind it, and frees what FLUSHALL and its like have dropped. In between, it
-//! evacuates slabs that are nearly empty, and gives the free end of the file back.
+//! Checkpoints the pools of a node's replicas in the background: seals an epoch under the lock,
+//! makes it durable outside the lock, purges the log, and frees data dropped by commands such as
+//! FLUSHALL. Between checkpoints it compacts sparse slabs and truncates the file's free tail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,82 +17,83 @@ pub use crate::shard::commits::CommitStats;
 use crate::shard::commits::Commits;
 use crate::shard::replica::{EpochSize, Replica};
 
-/// When to commit.
+/// When to checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// At least so often while anything changes.
+    /// Maximum interval while there are changes.
     every: Every,
-    /// Sooner after so many operations: a restart replays two epochs at most.
+    /// Operation count that triggers an earlier checkpoint. A restart replays at most two epochs.
     ops: Ops,
 }
 
-/// How long an epoch lasts where nothing ends it sooner.
+/// Duration of an epoch that no size limit ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Every {
-    /// So long.
+    /// A configured interval.
     Fixed(Duration),
-    /// So long that writes are cheap, and a restart is quick.
+    /// Long enough for cheap writes, short enough for a fast restart.
     OnMemory,
-    /// So long that commits take a small part of the time.
+    /// Long enough that checkpoints take a small share of the time.
     ByCost,
 }
 
 /// How many operations an epoch may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ops {
-    /// So many.
+    /// A configured count.
     Fixed(u64),
-    /// As many as a restart can replay in some tenths of a second.
+    /// As many as a restart replays in a few hundred milliseconds.
     OnFiles,
-    /// As many as a restart can replay at once, or, where it replays none, any: then it counts what they
-    /// leave dead.
+    /// As many as fit the replay budget. If restarts need no replay, dead bytes are limited
+    /// instead.
     ByReplay,
 }
 
-/// Sooner after so many bytes of operations.
+/// Bytes of operations that end an epoch early.
 const EPOCH_BYTES: u64 = 64 << 20;
-/// Operations of an epoch on files, where a commit costs syncs.
+/// Operations per epoch on disk, where a checkpoint needs syncs.
 const OPS_ON_FILES: u64 = 200_000;
-/// The time that it may take to apply them. A restart replays one epoch, and two if a commit was under way.
+/// Apply time per epoch on disk. A restart replays one epoch, or two if a checkpoint was in
+/// progress.
 const WORK_ON_FILES_NANOS: u64 = 250_000_000;
-/// How long an epoch on files lasts: so many times what the commit before took, within these. (At
-/// 100 ms whatever a commit takes, SETs at pipeline 16 lost a quarter; by this rule nothing.)
+/// An epoch on disk lasts this multiple of the previous checkpoint's duration, within the bounds
+/// below. (A fixed 100 ms cost 25% of SET throughput at pipeline 16. This rule costs nothing.)
 const COMMITS_PER_EPOCH: u32 = 8;
 const EPOCH_ON_FILES: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(1000));
-/// While writers are busy it goes on, up to so many times that commit and so long. Each epoch has most pages of a pool
-/// written again, and the log's writes wait behind them.
+/// Under write load an epoch is extended up to this multiple and the duration below. Each epoch
+/// rewrites most pages of the pool, which delays log writes.
 const COMMITS_PER_BUSY_EPOCH: u32 = 32;
 const BUSY_EPOCH_ON_FILES: Duration = Duration::from_secs(5);
-/// Writers are busy if they apply so many operations between two looks.
+/// Writers count as busy if they apply this many operations between two polls.
 const BUSY_OPS: u64 = 100;
 const BUSY_LOOK: Duration = Duration::from_millis(100);
 const EPOCH_ON_MEMORY: Duration = Duration::from_millis(100);
-/// The same where a restart goes on where the process ended.
+/// Epoch duration when a restart resumes without replay.
 const RESUMABLE_EPOCH: Duration = Duration::from_millis(500);
-/// Bytes of operations after which one ends sooner: the log, which lies in memory too, keeps those of two.
+/// Bytes of operations that end such an epoch early. The log, also in memory, holds two epochs.
 const RESUMABLE_BYTES: u64 = 16 << 20;
-/// The part of the pool that it may leave dead. That stays there for two epochs, so an eighth of the pool in
-/// all.
+/// Such an epoch may leave 1/N of the pool dead. Dead blocks last two epochs, so an eighth of the
+/// pool in total.
 const DEAD_PART: u64 = 16;
-/// How many bytes that are at the least, and at most.
+/// Lower and upper bound of that limit.
 const DEAD_BYTES: (u64, u64) = (4 << 20, 48 << 20);
-/// An epoch leaves no more dead than such a part of the room that data and snapshots leave...
+/// An epoch's dead bytes are also limited to 1/N of the space not used by data and snapshots.
 const FREE_PART: u64 = 6;
-/// ... or this.
+/// Lower bound of that limit.
 const DEAD_BYTES_LEAST: u64 = 1 << 20;
-/// What replaying two epochs may take, so that a restart stays under 50 ms.
+/// Budget for replaying two epochs, which keeps a restart under 50 ms.
 const REPLAY_US: u64 = 35_000;
-/// An operation on pages that were touched, with the new ones that it takes.
+/// Cost of an operation on mapped pages, including the pages it allocates.
 const OPERATION_US: f64 = 3.0;
-/// The first touch of a page maps sixteen around it, on two cores at once.
+/// Cost of a page fault, which maps sixteen pages, with two cores faulting in parallel.
 const FIRST_TOUCH_US: f64 = 3.0;
 const FIRST_TOUCH_BYTES: u64 = 64 << 10;
-/// First touches of an operation in a pool too large for two of them to meet.
+/// Page faults per operation in a pool so large that operations share no pages.
 const TOUCHES: f64 = 2.5;
 
 impl Pace {
-    /// What suits the medium, where the operator has not said otherwise.
+    /// Returns the defaults for the storage type, with the operator's overrides.
     pub fn new(is_memory: bool, every_ms: Option<u64>, ops: Option<u64>) -> Pace {
         let (usual, usual_ops) = match is_memory {
             true => (Every::OnMemory, Ops::ByReplay),
@@ -102,7 +103,7 @@ impl Pace {
         Pace { every, ops: ops.map_or(usual_ops, Ops::Fixed) }
     }
 
-    /// How long an epoch may last when the commit before took `commit`.
+    /// Returns the epoch duration, given that the previous checkpoint took `commit`.
     fn every(self, commit: Duration, is_resumable: bool) -> Duration {
         match self.every {
             Every::OnMemory if is_resumable => RESUMABLE_EPOCH,
@@ -112,14 +113,14 @@ impl Pace {
         }
     }
 
-    /// Whether an epoch goes on beyond its time: it has lasted so long, and writers have just applied `ops`.
+    /// Returns whether to extend an epoch of age `lasted` in which writers have just applied `ops`.
     fn goes_on(self, commit: Duration, lasted: Duration, ops: u64) -> bool {
         let longest = (commit * COMMITS_PER_BUSY_EPOCH).min(BUSY_EPOCH_ON_FILES);
         self.every == Every::ByCost && ops >= BUSY_OPS && lasted < longest
     }
 
-    /// How much an epoch may hold while the pool has `pool_bytes`. The larger the pool, the more pages a
-    /// replay touches for the first time; longer epochs make writes cheaper.
+    /// Returns the epoch limits for a pool of `pool_bytes`. Replay takes more page faults in a
+    /// larger pool, while longer epochs make writes cheaper.
     fn epoch_size(self, pool_bytes: u64, is_resumable: bool) -> EpochSize {
         let budget = REPLAY_US as f64;
         let (ops, work_nanos) = match self.ops {
@@ -142,14 +143,14 @@ impl Pace {
     }
 }
 
-/// What the thread is asked to do.
+/// Pending requests to the thread.
 #[derive(Default)]
 struct Asked {
-    /// Pools that are to be committed too.
+    /// Workers of newly added replicas.
     joining: Vec<Worker>,
-    /// Replicas that end: each is told once its pool is left.
+    /// Replicas to remove. Each sender is notified once the pool is released.
     leaving: Vec<(ShardId, Sender<()>)>,
-    /// A replica wants its epoch ended.
+    /// A replica has requested a checkpoint.
     commit: bool,
     stop: bool,
 }
@@ -167,52 +168,53 @@ impl Bell {
     }
 }
 
-/// The thread that commits the pools of all replicas of the node.
+/// The thread that checkpoints the pools of all the node's replicas.
 pub struct CommitterThread {
     bell: Arc<Bell>,
-    /// Of the first replica.
+    /// Statistics of the first replica.
     stats: Arc<CommitStats>,
     handle: JoinHandle<Result<(), StoreError>>,
 }
 
-/// The longest wait: should a word be lost, it is this late.
+/// Maximum sleep, which bounds the delay from a lost wakeup.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Between two slices of evacuation that nobody waits for: it takes a fifth of a core at most.
+/// Pause between background compaction slices. Limits compaction to 20% of a core.
 const EVACUATION_PAUSE: Duration = Duration::from_micros(400);
-/// While free slabs run out, writers and evacuation take turns. Evacuation's turn is so long when none are left.
+/// When free slabs run low, writers and compaction alternate. This is compaction's time slice with
+/// no free slabs left.
 const EVACUATION_TURN: Duration = Duration::from_millis(20);
 const WRITERS_TURN: Duration = Duration::from_millis(4);
-/// Passes after which writers that wait for room are asked again: keys may have to go first.
+/// Passes after which writers waiting for space retry, since keys may have to be evicted first.
 const EVACUATION_PASSES: u64 = 2;
-/// Slices between two commits at the least, however hard writers press for the next.
+/// Minimum number of slices between checkpoints, regardless of write pressure.
 const EVACUATION_SLICES: u32 = 4;
-/// A pool churns while more than this part of its file is dead, and for so long afterwards.
+/// A pool counts as churning while more than 1/N of its file is dead, plus a cooldown.
 const CHURN_PART: u64 = 8;
 const CHURN_OVER: Duration = Duration::from_secs(1);
-/// Commits in a row after which evacuation still has no room, and is given up.
+/// Consecutive checkpoints after which a compaction that still lacks space is cancelled.
 const EVACUATION_WAITS: u32 = 4;
 
-/// Commits in a row, while writers wait for room, that each free what was dropped for as long as they
-/// took: what one of them frees is of use two later.
+/// Rounds of checkpointing, then reclaiming for as long, while writers wait for space. Freed space
+/// becomes usable two checkpoints later.
 const RECLAIM_ROUNDS: u32 = 4;
-/// That long at the least, where commits cost next to nothing.
+/// Minimum reclaim time per round, for when checkpoints are nearly free.
 const RECLAIM_LEAST: Duration = Duration::from_millis(5);
 
-/// Each write makes some places free again of what has died before. Where fewer blocks than this have come and
-/// gone in an epoch, the commit does it.
+/// Writes recycle dead blocks as they go. In an epoch with fewer allocations and frees than this,
+/// the checkpointer does it.
 const QUIET_EVENTS: usize = 1000;
 
-/// How often the medium is asked for the room that should be set aside on it.
+/// Interval between attempts to reserve disk space.
 const ASK_MEDIUM: Duration = Duration::from_millis(500);
 
-/// Extents swept of an interrupted commit's records between two commits.
+/// Extents swept per checkpoint for slab records left by an interrupted checkpoint.
 const SWEEP_EXTENTS: u64 = 16;
 
 impl CommitterThread {
-    /// Starts committing `replica`'s pool.
+    /// Starts checkpointing `replica`'s pool.
     ///
     /// # Errors
-    /// When the system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn start(
         replica: Arc<Replica>,
         committer: Committer,
@@ -227,7 +229,7 @@ impl CommitterThread {
         Ok(CommitterThread { bell, stats, handle })
     }
 
-    /// Commits another replica's pool too; returns what that costs.
+    /// Adds another replica and returns its checkpoint statistics.
     pub fn add(&self, replica: Arc<Replica>, committer: Committer, pace: Pace) -> Arc<CommitStats> {
         let worker = Worker::new(replica, committer, pace, &self.bell);
         let stats = Arc::clone(&worker.commits.stats);
@@ -235,24 +237,24 @@ impl CommitterThread {
         stats
     }
 
-    /// Leaves the pool of a replica that has ended, uncommitted; returns once it has.
+    /// Removes a stopped replica without a final checkpoint. Blocks until its pool is released.
     pub fn remove(&self, shard: ShardId) {
         let (tell, told) = channel();
         self.bell.ask(|asked| asked.leaving.push((shard, tell)));
-        // The thread has ended, or tells.
+        // An error means that the thread has exited.
         let _ = told.recv();
     }
 
-    /// What commits of the first replica's pool have cost.
+    /// Returns the first replica's checkpoint statistics.
     pub fn stats(&self) -> Arc<CommitStats> {
         Arc::clone(&self.stats)
     }
 
-    /// Commits what there is, marks the pools as stopped in order, and ends the thread. Nothing may
-    /// be submitted to the replicas any more.
+    /// Takes a final checkpoint, marks the pools as cleanly shut down, and stops the thread.
+    /// Nothing more may be submitted to the replicas.
     ///
     /// # Errors
-    /// When a last commit failed: the log still holds what it would have made durable.
+    /// A final checkpoint failed. Its data is still in the log.
     pub fn stop(self) -> Result<(), StoreError> {
         self.bell.ask(|asked| asked.stop = true);
         match self.handle.join() {
@@ -262,7 +264,8 @@ impl CommitterThread {
     }
 }
 
-/// Keeps the first error of all; false for one, whose replica has stopped and is left.
+/// Records the first error. Returns false on any error, in which case the replica has stopped and
+/// is dropped.
 fn keep(first: &mut Result<(), StoreError>, outcome: Result<(), StoreError>) -> bool {
     let goes_on = outcome.is_ok();
     if first.is_ok() {
@@ -271,7 +274,7 @@ fn keep(first: &mut Result<(), StoreError>, outcome: Result<(), StoreError>) -> 
     goes_on
 }
 
-/// Commits all pools, each when it is due, until the thread is to end.
+/// Checkpoints each pool when it is due, until asked to stop.
 fn run_all(mut workers: Vec<Worker>, bell: &Bell) -> Result<(), StoreError> {
     let mut failed = Ok(());
     workers.retain_mut(|worker| keep(&mut failed, worker.begin()));
@@ -289,11 +292,11 @@ fn run_all(mut workers: Vec<Worker>, bell: &Bell) -> Result<(), StoreError> {
         }
         for (shard, tell) in leaving {
             workers.retain(|worker| worker.replica.shard() != shard);
-            // Who asked may have gone.
+            // The requester may be gone.
             let _ = tell.send(());
         }
-        // What is in memory of a replica that has stopped may be half an operation: the log has what
-        // counts.
+        // A stopped replica may hold a partially applied operation in memory. The log is
+        // authoritative.
         workers.retain(|worker| worker.replica.stop_reason().is_none());
         if is_last {
             for worker in &mut workers {
@@ -321,31 +324,31 @@ fn run_all(mut workers: Vec<Worker>, bell: &Bell) -> Result<(), StoreError> {
     }
 }
 
-/// Commits one replica's pool.
+/// Checkpoints one replica's pool.
 struct Worker {
     replica: Arc<Replica>,
     commits: Commits,
     pace: Pace,
-    /// Its epoch is to end before its time.
+    /// An early checkpoint was requested.
     is_asked: Arc<AtomicBool>,
-    /// When it ends otherwise.
+    /// Scheduled end of the epoch.
     until: Instant,
-    /// When it began, and the operations that had been applied at the last look at it.
+    /// Start of the epoch, and the applied operation count at the last poll.
     since: (Instant, u64),
-    /// Slices of evacuation since the last commit.
+    /// Compaction slices since the last checkpoint.
     slices: u32,
     pass: Evacuation,
-    /// No pass begins before then, unless writers wait for room.
+    /// No pass starts before this time, unless writers are waiting for space.
     churns_until: Instant,
-    /// Writers have their turn until then.
+    /// End of the writers' time slice.
     presses_at: Instant,
-    /// Commits that a pass under pressure waits for, until its slabs are free.
+    /// Checkpoints still needed to free the slabs of a pass run under pressure.
     commits_owed: u32,
     told: Told,
     asked_medium: Instant,
 }
 
-/// What the log was told already: damage that is met again and again is told once.
+/// Errors already logged, so that recurring corruption is logged only once.
 #[derive(Default)]
 struct Told {
     leak: bool,
@@ -367,20 +370,19 @@ impl Told {
     }
 }
 
-/// Tells, the first time, of what keeps the background from some of its work. That is no reason to
-/// stop: what is there is served on, and commits go on.
+/// Logs a maintenance failure once. It is not fatal: serving and checkpoints continue.
 fn tell_once(told: &mut bool, what: &str, error: &StoreError) {
     if !std::mem::replace(told, true) {
         tracing::error!("{what}: {error}");
     }
 }
 
-/// How much the replica's next epoch may hold.
+/// Returns the limits of the replica's next epoch.
 fn epoch_size(replica: &Replica, pace: Pace) -> EpochSize {
     let engine = replica.read();
     let store = engine.store();
     let mut size = pace.epoch_size(store.usage().extents_bytes, store.is_resumable());
-    // A commit on files costs so much that it is better waited for.
+    // Checkpoints on disk are too expensive to take early for this.
     if store.is_in_memory() || store.usage().kept_bytes > 0 {
         size.dead_bytes =
             size.dead_bytes.min((store.free_bytes() / FREE_PART).max(DEAD_BYTES_LEAST));
@@ -399,7 +401,7 @@ impl Worker {
         let size = epoch_size(&replica, pace);
         replica.set_pace(size, Box::new(hurry));
         let commits = Commits::new(Arc::clone(&replica), committer);
-        // Before the first write: there must be room aside for it.
+        // Reserve disk space before the first write.
         replica.ask_medium();
         Worker {
             replica,
@@ -424,7 +426,7 @@ impl Worker {
         self.or_stop(begun)
     }
 
-    /// The last commit. Whatever came after it would be of an epoch that is used again.
+    /// Takes the final checkpoint. Any later write would belong to an epoch number that is reused.
     fn end(&mut self) -> Result<(), StoreError> {
         let committed = self.commits.commit();
         self.or_stop(committed)?;
@@ -434,7 +436,7 @@ impl Worker {
         }
     }
 
-    /// How long an epoch lasts that nothing ends sooner.
+    /// Returns the duration of an epoch that is not ended early.
     fn every(&self) -> Duration {
         let is_resumable = self.replica.read().store().is_resumable();
         self.pace.every(self.last_commit(), is_resumable)
@@ -444,7 +446,7 @@ impl Worker {
         Duration::from_micros(self.commits.stats.last_us.load(Ordering::Relaxed))
     }
 
-    /// How much of the epoch's time is left. Busy writers get more.
+    /// Returns the epoch's remaining time, extending it while writers are busy.
     fn rest(&mut self) -> Duration {
         let (now, applied) = (clock::now(), self.replica.applied_ops());
         if now >= self.until {
@@ -456,11 +458,10 @@ impl Worker {
         self.until.saturating_duration_since(now)
     }
 
-    /// Evacuates some, and commits if the time or the word has come; returns for how long there is nothing
-    /// to do.
+    /// Runs a compaction slice, and checkpoints if due or requested. Returns how long to sleep.
     fn turn(&mut self) -> Result<Duration, StoreError> {
-        // Before the first look at the clock: where writers are never idle the word to commit has
-        // come already, and there would never be time for it.
+        // Compact first: under constant writes a checkpoint is always pending and would starve
+        // compaction.
         let has_more = self.evacuate_some();
         let has_pressed = has_more && self.press();
         self.slices += 1;
@@ -483,8 +484,9 @@ impl Worker {
         Ok(if self.pass.is_running() { EVACUATION_PAUSE } else { self.rest() })
     }
 
-    /// Holds writers up for a turn of evacuation, the longer the fewer slabs are free; false if none is due. A pass
-    /// frees slabs only at its end, so writers that had used them all would wait for the rest of it.
+    /// Stalls writers for a compaction time slice that grows as free slabs run out. Returns false
+    /// if none is due. A pass frees slabs only at its end, so writers that used them all would wait
+    /// for the whole pass.
     fn press(&mut self) -> bool {
         let (start, percent) = (clock::now(), self.replica.read().store().pressure_percent());
         if percent == 0 || start < self.presses_at {
@@ -495,7 +497,7 @@ impl Worker {
         while has_more && start.elapsed() < EVACUATION_TURN * percent / 100 {
             has_more = self.evacuate_some();
         }
-        // The blocks that evacuation leaves dead end no epoch by themselves.
+        // Dead blocks left by compaction do not trigger a checkpoint on their own.
         let dead_bytes = self.replica.read().store().epoch_dead_bytes();
         self.commits_owed = if has_more { 0 } else { 2 };
         if dead_bytes >= epoch_size(&self.replica, self.pace).dead_bytes {
@@ -504,7 +506,7 @@ impl Worker {
         true
     }
 
-    /// Stops the replica over an error of the pool's medium.
+    /// Stops the replica on a storage error.
     fn or_stop(&self, worked: Result<(), StoreError>) -> Result<(), StoreError> {
         worked.inspect_err(|error| {
             self.replica.stop(format!(
@@ -514,14 +516,14 @@ impl Worker {
         })
     }
 
-    /// Marks the pool as stopped in order, unless it has changed since the last commit: then the
-    /// next start goes by the log, as after a crash.
+    /// Marks the pool as cleanly shut down, unless it has changed since the last checkpoint. The
+    /// next start then replays the log, as after a crash.
     fn close(&mut self) -> Result<(), StoreError> {
         let (events, _) = self.replica.read().store().epoch_load();
         if events == 0 { self.commits.committer.close() } else { Ok(()) }
     }
 
-    /// A slice of evacuation, if it is worth its while; says whether more can be done at once.
+    /// Runs a compaction slice if worthwhile. Returns whether more can be done immediately.
     fn evacuate_some(&mut self) -> bool {
         if !self.pass.is_running() && !self.should_evacuate() {
             return false;
@@ -534,8 +536,9 @@ impl Worker {
         progress != Progress::Waits
     }
 
-    /// Whether to begin a pass. While long values replace each other, much of the file dies and is used again within
-    /// two commits. A pass would give those pages back, and the next writes would pay for fresh ones.
+    /// Returns whether to start a pass. While large values are being overwritten, much of the file
+    /// dies and is reused within two checkpoints. A pass would release those pages, and the next
+    /// writes would fault in new ones.
     fn should_evacuate(&mut self) -> bool {
         let (engine, now) = (self.replica.read(), clock::now());
         let usage = engine.store().usage();
@@ -554,8 +557,8 @@ impl Worker {
         })
     }
 
-    /// Evacuates until there is `wanted` room, or slabs again, or none can be had, while writers wait. Those
-    /// that still find room wait for one turn.
+    /// Compacts while writers are stalled, until the `wanted` space or free slabs are available or
+    /// compaction cannot help. Writers that still have space wait for only one time slice.
     fn evacuate_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
         let (mut waits, start, passes) = (0, clock::now(), self.pass.done().passes);
         while !self.has_room(wanted)
@@ -589,7 +592,7 @@ impl Worker {
         let Some(wanted) = wanted else { return !self.replica.read().store().is_cramped() };
         self.replica.look_for_room(wanted).unwrap_or_else(|error| {
             tell_once(&mut self.told.room, "not all room of the pool can be found", &error);
-            // Whoever waits for it is not to wait for ever.
+            // Do not leave writers waiting forever.
             true
         })
     }
@@ -600,7 +603,7 @@ impl Worker {
     }
 
     fn recycle(&self) {
-        // Writers may wait for this, and a thread that yields loses its turn to any other process.
+        // No yielding here: writers may be waiting, and another process could take the CPU.
         while self.replica.recycle() {}
     }
 
@@ -613,8 +616,8 @@ impl Worker {
         self.relieve()?;
         let log = self.replica.log();
         if self.replica.is_medium_full() || log.refusal().is_some() {
-            // What the log lets go of may be what writers wait for, and is free once that is written down. An error
-            // of the log is told to whoever appends next.
+            // Writers may be waiting for purged log space, which is free once the purge is flushed.
+            // The next append reports any log error.
             let _ = log.flush();
             self.replica.ask_medium();
         }
@@ -638,20 +641,20 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives the free end of the file back, a piece at a time.
+    /// Truncates the file's free tail in steps.
     fn give_back(&self) {
         loop {
             match self.replica.shrink() {
                 Ok(true) if !self.is_asked.load(Ordering::Acquire) => std::thread::yield_now(),
                 Ok(_) => return,
-                // Nothing is lost but space; the store does not try that again soon.
+                // Only space is lost. The store backs off before retrying.
                 Err(error) => return tracing::warn!("{error}: its free end is kept for now"),
             }
         }
     }
 
-    /// Gets back what has died, when space is short (the fall-back root holds it for one commit
-    /// more), and then what lies between the blocks.
+    /// When space is low, recovers dead blocks (which the fallback root pins for one more
+    /// checkpoint), then compacts.
     fn relieve(&mut self) -> Result<(), StoreError> {
         let wanted = self.replica.room_wanted();
         if wanted.is_some() || self.replica.read().store().is_tight() {
@@ -667,9 +670,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Frees what was dropped while writers wait for space, until there is `wanted` room or they have
-    /// waited long enough: once they go on they ask for the next commit at once, and leave hardly any
-    /// time for it.
+    /// Frees dropped data while writers are stalled, until the `wanted` space is available or the
+    /// rounds run out. Once resumed, writers request the next checkpoint at once and leave little
+    /// time for this.
     fn reclaim_now(&mut self, wanted: Option<&Demand>) -> Result<(), StoreError> {
         for _ in 0..RECLAIM_ROUNDS {
             if !self.can_reclaim() || self.replica.stop_reason().is_some() {
@@ -691,7 +694,7 @@ impl Worker {
         !self.told.reclaiming && self.replica.read().store().has_dropped()
     }
 
-    /// Frees some of what was dropped; says whether there is more to do at once.
+    /// Frees some dropped data. Returns whether more can be done immediately.
     fn reclaim_some(&mut self) -> bool {
         if !self.can_reclaim() {
             return false;
@@ -700,7 +703,7 @@ impl Worker {
             if let StoreError::Corrupt(_) = error {
                 tell_once(&mut self.told.reclaiming, "what is deleted is not freed", &error);
             }
-            // No room for what freeing writes, which the next commits may give.
+            // Freeing itself needs space, which later checkpoints may provide.
             false
         })
     }

@@ -1,5 +1,5 @@
-//! The thread that sees to this node's replicas when nobody else does: their timers, and what wakes them
-//! from the network or the log while no connection waits for a reply.
+//! The driver thread runs the replicas' timers, and handles network and log wakeups while no
+//! connection is waiting for a reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use crate::raft::runtime::Executor;
 use crate::shard::replica::Replica;
 
-/// The longest wait: should a wake-up be lost, it is this late.
+/// Maximum sleep, which bounds the delay from a lost wakeup.
 const LONGEST: Duration = Duration::from_millis(100);
 
-/// The replicas that are attended to, exchanged as a whole.
+/// The replicas to drive. The list is replaced as a whole.
 type Attended = Mutex<Arc<[Arc<Replica>]>>;
 
 /// One thread for any number of replicas.
@@ -26,10 +26,10 @@ pub struct DriverThread {
 }
 
 impl DriverThread {
-    /// Starts attending to `replicas`, whose executors share an alarm.
+    /// Starts driving `replicas`, whose executors must share an alarm.
     ///
     /// # Errors
-    /// When the system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn start(replicas: impl Into<Arc<[Arc<Replica>]>>) -> std::io::Result<DriverThread> {
         let attended = Arc::new(Mutex::new(replicas.into()));
         let (known, stop) = (Arc::clone(&attended), Arc::<AtomicBool>::default());
@@ -41,13 +41,13 @@ impl DriverThread {
                 Executor::wait_for_timers(replicas.iter().map(|one| one.executor()), LONGEST);
                 replicas.iter().for_each(Replica::attend);
             }
-            // What came before the word to stop.
+            // Finish the work that arrived before the stop request.
             known.lock().iter().for_each(Replica::attend);
         })?;
         Ok(DriverThread { attended, stop, handle })
     }
 
-    /// Attends to another one too, whose executor shares the alarm.
+    /// Adds a replica, whose executor must share the alarm.
     pub fn add(&self, replica: Arc<Replica>) {
         let mut attended = self.attended.lock();
         *attended = attended.iter().cloned().chain([Arc::clone(&replica)]).collect();
@@ -55,7 +55,7 @@ impl DriverThread {
         replica.hurry();
     }
 
-    /// Leaves the replica of a shard alone.
+    /// Stops driving a shard's replica.
     pub fn remove(&self, shard: ShardId) {
         let mut attended = self.attended.lock();
         *attended = attended.iter().filter(|one| one.shard() != shard).cloned().collect();
@@ -67,7 +67,7 @@ impl DriverThread {
         if let Some(any) = self.attended.lock().first() {
             any.hurry();
         }
-        // It panics only if a task's clean-up does, and then there is nothing left to end.
+        // The thread panics only if a task's cleanup does, which leaves nothing to stop.
         let _ = self.handle.join();
     }
 }

@@ -1,4 +1,4 @@
-//! The threads of a replica beside those that serve clients.
+//! Background threads of a node's replicas.
 
 pub mod committer;
 pub mod driver;

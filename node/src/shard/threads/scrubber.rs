@@ -1,9 +1,9 @@
-//! Goes through the pool in the background: warms what a restart left cold, and finds damage before
-//! a reader does.
+//! Scans the pool in the background, to warm it after a restart and to find corruption before
+//! readers do.
 //!
-//! Until the first pass is through, the store checks what earlier runs wrote whenever it meets it,
-//! so a damaged block is an error from the first read on. Later passes look for what the medium has
-//! lost since, at a fraction of the rate. A pool that is larger than memory is checked, but not warmed.
+//! Until the first pass completes, the store verifies data from earlier runs on every access, so a
+//! corrupt block is an error from the first read. Later passes look for new corruption at a
+//! fraction of the rate. A pool larger than memory is checked but not warmed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,44 +21,43 @@ use parking_lot::{Condvar, Mutex, RwLockReadGuard};
 
 use crate::shard::replica::Replica;
 
-/// Slabs of an extent.
 const SLABS: u64 = 32;
 const EXTENT_BYTES: u64 = 2 << 20;
-/// After the first pass a pass takes so many times as long.
+/// Slowdown factor of passes after the first.
 const SLOWER: u32 = 20;
-/// How often somebody looks whether there is anything to do.
+/// Poll interval while idle.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// How far scrubbing has come, for INFO.
+/// Scrub progress, for INFO.
 #[derive(Debug, Default)]
 pub struct ScrubStats {
     /// Passes through all pools since the start.
     pub passes: AtomicU64,
-    /// Whether reads need not check what they meet.
+    /// Whether reads may skip verification.
     pub trusted: AtomicBool,
     pools: Mutex<BTreeMap<ShardId, PoolScrub>>,
 }
 
-/// How far the scrubbing of one pool has come, or of several together.
+/// Scrub progress of one pool, or the sum over several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolScrub {
-    /// Extents looked at in this round.
+    /// Extents checked in this round.
     pub extents_done: u64,
     /// Extents of the pool when its last pass began.
     pub extents: u64,
-    /// Damaged blocks found in this pass or in the last, whichever are more.
+    /// Corrupt blocks found in the current or previous pass, whichever is more.
     pub damaged: u64,
-    /// Where the first of them lies, in the pool's file.
+    /// File offset of the first corrupt block.
     pub first_damaged_at: u64,
 }
 
 impl ScrubStats {
-    /// The figures of a shard's pool.
+    /// Returns the progress of a shard's pool.
     pub fn of(&self, shard: ShardId) -> PoolScrub {
         self.pools.lock().get(&shard).copied().unwrap_or_default()
     }
 
-    /// Those of all pools together.
+    /// Returns the sum over all pools.
     pub fn total(&self) -> PoolScrub {
         let mut sum = PoolScrub::default();
         for pool in self.pools.lock().values() {
@@ -73,7 +72,7 @@ impl ScrubStats {
     }
 }
 
-/// What the thread is asked to do.
+/// Pending requests to the thread.
 #[derive(Default)]
 struct Asked {
     stop: bool,
@@ -95,10 +94,10 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
-    /// Starts scrubbing `replica`'s pool at about `rate` bytes a second; not at all when that is 0.
+    /// Starts scrubbing `replica`'s pool at about `rate` bytes per second. 0 disables scrubbing.
     ///
     /// # Errors
-    /// When the system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn start(replica: Arc<Replica>, rate: u64) -> std::io::Result<Scrubber> {
         let (bell, stats) = (Arc::<Bell>::default(), Arc::<ScrubStats>::default());
         let (asked, told) = (Arc::clone(&bell), Arc::clone(&stats));
@@ -115,13 +114,13 @@ impl Scrubber {
         self.bell.ring.notify_one();
     }
 
-    /// Leaves a shard's pool alone from the next look on.
+    /// Stops scrubbing a shard's pool after the current round.
     pub fn remove(&self, shard: ShardId) {
         self.bell.asked.lock().leaving.push(shard);
         self.bell.ring.notify_one();
     }
 
-    /// How far it has come.
+    /// Returns the scrub progress.
     pub fn stats(&self) -> Arc<ScrubStats> {
         Arc::clone(&self.stats)
     }
@@ -136,7 +135,7 @@ impl Scrubber {
     }
 }
 
-/// Goes through the pools again and again, until the thread is to end.
+/// Scrubs the pools repeatedly until asked to stop.
 fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubStats>) {
     let worker = |replica| Worker {
         replica,
@@ -152,7 +151,7 @@ fn run_all(first: Arc<Replica>, rate: u64, bell: &Arc<Bell>, stats: &Arc<ScrubSt
         let is_trusted = |worker: &Worker| worker.replica.read().store().is_trusted();
         let are_trusted = workers.iter().all(is_trusted);
         let asked = bell.asked.lock();
-        // Under the lock: nobody has gone through a pool that is about to join.
+        // Set under the lock: a pool that is being added has not been scrubbed.
         stats.trusted.store(are_trusted && asked.joining.is_empty(), Ordering::Relaxed);
         drop(asked);
         stats.pools.lock().values_mut().for_each(|pool| pool.extents_done = 0);
@@ -182,20 +181,20 @@ struct Worker {
     rate: u64,
     bell: Arc<Bell>,
     stats: Arc<ScrubStats>,
-    /// The pool that was gone through last, ...
+    /// UUID of the pool scrubbed last.
     pool: [u8; 16],
-    /// ... and how many times as long the next pass takes.
+    /// Slowdown factor of the next pass.
     slower: u32,
-    /// The last look has come to the pool's end.
+    /// The last pass reached the end of the pool.
     is_through: bool,
 }
 
 impl Worker {
-    /// Goes through the pool, if there is anything to go through; false when it is to stop.
+    /// Runs a pass, unless there is nothing to scrub. Returns false if asked to stop.
     fn look(&mut self) -> bool {
         let uuid = self.replica.read().store().uuid();
         if self.pool != uuid {
-            // Nobody has gone through this one yet.
+            // This pool has not been scrubbed yet.
             (self.slower, self.pool) = (1, uuid);
             self.note(|pool| *pool = PoolScrub::default());
         }
@@ -208,13 +207,13 @@ impl Worker {
         goes_on
     }
 
-    /// Changes the figures of this pool.
+    /// Updates this pool's statistics.
     fn note(&self, change: impl FnOnce(&mut PoolScrub)) {
         change(self.stats.pools.lock().entry(self.replica.shard()).or_default());
     }
 
-    /// Goes through all extents; false when it is to stop. A pool that takes this one's place
-    /// meanwhile is left to the next pass.
+    /// Scrubs all extents. Returns false if asked to stop. If the pool is replaced meanwhile, the
+    /// next pass handles the new one.
     fn pass(&mut self, slower: u32) -> bool {
         let (mem, extents) = {
             let engine = self.replica.read();
@@ -227,7 +226,7 @@ impl Worker {
             let borrowed = self.borrow_pages(&mem, extent);
             Store::warm_extent(&mem, extent);
             if slower > 1 {
-                // Not right after a start, when clients wait for what is still cold.
+                // Not right after startup, when clients are waiting for cold pages.
                 Store::enlarge_pages(&mem, extent);
             }
             let Some(found) = self.extent(&mem, extent) else { return true };
@@ -249,7 +248,7 @@ impl Worker {
                 return false;
             }
             if slower > 1 && !self.bell.asked.lock().joining.is_empty() {
-                // What nobody has gone through yet comes first.
+                // Pools that have never been scrubbed take priority.
                 return true;
             }
         }
@@ -265,8 +264,8 @@ impl Worker {
         true
     }
 
-    /// Reads the pages of an extent and of its slab records that are not in memory, where the pool does not fit there.
-    /// They are to leave again once they are checked, or they would push out those that clients use.
+    /// For a pool larger than memory, loads the non-resident pages of an extent and its slab
+    /// records. The caller drops them after checking, so they do not displace hot pages.
     fn borrow_pages(&self, mem: &Mem, extent: u64) -> [Vec<u64>; 2] {
         let cache = mem.media().page_cache().filter(|_| self.replica.paging.is_on());
         let Some(cache) = cache else { return Default::default() };
@@ -277,17 +276,17 @@ impl Worker {
         missing
     }
 
-    /// The engine, while its pool is the one in `mem`.
+    /// Returns the engine, unless the pool in `mem` was replaced.
     fn engine(&self, mem: &Arc<Mem>) -> Option<RwLockReadGuard<'_, Engine>> {
         let engine = self.replica.read();
         Arc::ptr_eq(&engine.store().mem_arc(), mem).then_some(engine)
     }
 
-    /// What a look at an extent comes to; `None` when the pool in `mem` was replaced.
+    /// Scrubs one extent. Returns `None` if the pool in `mem` was replaced.
     fn extent(&self, mem: &Arc<Mem>, extent: u64) -> Option<Scrubbed> {
         let mut sum = Scrubbed::default();
         for slab in 0..SLABS {
-            // A slab under one hold: some microseconds.
+            // One slab per lock hold: a few microseconds.
             let found = self.engine(mem)?.store().scrub(extent, slab);
             sum.sound += found.sound;
             sum.damaged += found.damaged;

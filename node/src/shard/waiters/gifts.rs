@@ -1,5 +1,5 @@
-//! What an operation may bring to keys that somebody waits for, as far as its row in the command table
-//! tells. What it does not tell is found when the operation has been applied.
+//! Predicts from the command table which keys an operation may make ready for blocked clients.
+//! Anything missed is found after the operation is applied.
 
 use std::collections::BTreeSet;
 
@@ -15,37 +15,37 @@ use cairn_store::{Db, Type};
 use super::hand_over::serves;
 use super::queues::Queues;
 
-/// For so many clients at most something is tried behind a write that may bring any number of elements;
-/// for the others it is tried when there are more.
+/// Maximum delivery attempts after a write that may add any number of elements. Further clients are
+/// served later if elements remain.
 const UNKNOWN: usize = 16;
 
-/// Elements or members that may come to a key.
+/// A key that may receive elements or members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gift {
-    /// To which key.
+    /// The key.
     pub place: KeyId,
-    /// How many at most.
+    /// Upper bound on the elements added.
     pub count: usize,
-    /// The type that the key gets: elements of a list are of no use to a client that waits for a sorted set.
+    /// The key's resulting type. A list cannot serve a client that is blocked on a sorted set.
     pub from: ValueType,
-    /// How many the key has in all, where that is known.
+    /// The key's total length, if known.
     pub len: Option<u64>,
 }
 
 impl Gift {
-    /// One for a key whose length is not known.
+    /// Creates a ready key of unknown length.
     pub fn new(place: KeyId, count: usize, from: ValueType) -> Gift {
         Gift { place, count, from, len: None }
     }
 
-    /// Whether it may be something for `tried`.
+    /// Returns whether the key may serve the blocked operation `tried`.
     pub fn may_serve(&self, tried: &OpRef<'_>) -> bool {
         (self.from == ValueType::Any || self.from == tried.command.spec().value_type)
             && self.len.is_none_or(|len| len >= least_len(tried))
     }
 }
 
-/// Keys that are written before the next step is executed: what they will hold then is not known.
+/// Keys written before the next step, whose contents at that point are unknown.
 #[derive(Debug)]
 pub struct Written {
     keys: BTreeSet<KeyId>,
@@ -53,12 +53,12 @@ pub struct Written {
 }
 
 impl Written {
-    /// No key so far.
+    /// Returns the empty set.
     pub fn nothing() -> Written {
         Written { keys: BTreeSet::new(), is_all: false }
     }
 
-    /// Perhaps each of them.
+    /// Returns the set of all keys.
     pub fn anything() -> Written {
         Written { keys: BTreeSet::new(), is_all: true }
     }
@@ -77,15 +77,16 @@ impl Written {
         self.keys.extend(written.map(|(at, _)| (Db(op.db), engine.hash(&op.argv()[at]).hash)));
     }
 
-    /// What the key that an argument names holds when the next step is executed; None if that is not known.
+    /// Returns the type that the key in argument `at` will have at the next step, or `None` if
+    /// unknown.
     fn held(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> Option<Option<Type>> {
         let (db, name) = (Db(op.db), op.argv().get(at)?);
         let is_known = !self.is_all && !self.keys.contains(&(db, engine.hash(name).hash));
         is_known.then(|| engine.holds(db, name, 0))
     }
 
-    /// Whether `op` surely adds nothing to its key at `at`. Whoever was called for that would miss what comes
-    /// next.
+    /// Returns whether `op` certainly adds nothing to its key at `at`. A client scheduled for it
+    /// would miss the next write.
     fn is_in_vain(&self, engine: &Engine, op: &OpRef<'_>, at: usize) -> bool {
         let spec = op.command.spec();
         let is_source_empty = (spec.space, spec.value_type) == (Space::Moved, ValueType::List)
@@ -102,8 +103,8 @@ impl Written {
     }
 }
 
-/// Adds what `op` may bring, each key once, in the order in which the operation names them. `queues` says
-/// which keys are waited for, `written` what the steps before it have written.
+/// Appends the keys that `op` may make ready, once each and in argument order. `queues` has the
+/// awaited keys, and `written` the keys written by earlier steps.
 pub fn add_gifts(
     engine: &Engine,
     queues: &Queues,
@@ -122,7 +123,7 @@ pub fn add_gifts(
         let places = databases.flat_map(|db| queues.keys_in(db)).take(UNKNOWN);
         return gifts.extend(places.map(|place| Gift::new(place, UNKNOWN, ValueType::Any)));
     }
-    // MOVE and COPY name their key's place in another database by its number alone.
+    // MOVE and COPY give their target database only as a number.
     let moved = argv.get(if op.command == CommandId::Copy { 2 } else { 1 }).unwrap_or_default();
     gifts.extend(databases.map(|db| {
         let place = (db, engine.hash(moved).hash);
@@ -130,11 +131,11 @@ pub fn add_gifts(
     }));
     let count = match (spec.space, spec.value_type) {
         (Space::Elements, ValueType::List) => argv.len().saturating_sub(2),
-        // Each with a longitude and a latitude.
+        // Each member comes with a longitude and a latitude.
         (Space::Elements, _) if spec.categories.contains(Categories::GEO) => {
             (argv.len().saturating_sub(2) / 3).max(1)
         }
-        // Each with its score.
+        // Each member comes with a score.
         (Space::Elements, ValueType::ZSet) => (argv.len().saturating_sub(2) / 2).max(1),
         (Space::Part, ValueType::List) => 1,
         (Space::Moved, ValueType::List) => moved_count(argv).min(UNKNOWN as u64) as usize,
@@ -156,9 +157,9 @@ pub fn add_gifts(
     written.add(engine, op);
 }
 
-/// The databases that an operation names beside its own.
+/// Returns the databases that an operation targets besides its own.
 fn other_databases<'a>(op: &OpRef<'a>) -> impl Iterator<Item = Db> + use<'a> {
-    // DIFF changes nothing, and what ADOPT names is its source.
+    // DIFF changes nothing, and ADOPT names only its source.
     let is_target = op.command.spec().parent != Some(CommandId::Db);
     databases::named(op.command, op.argv()).filter(move |_| is_target).map(|(_, db)| Db(db))
 }

@@ -1,5 +1,5 @@
-//! An operation that is executed for a client that waits: at first, to see whether there is something
-//! for it, and later behind whatever may have brought it something.
+//! A delivery attempt executes a blocked client's operation: once before it blocks, and again after
+//! each write that may serve it.
 
 use std::sync::Arc;
 
@@ -18,36 +18,37 @@ use super::{Waiter, Waiters};
 use crate::shard::batch::Outcome;
 use crate::shard::write_guard::WriteGuard;
 
-/// What a batch has executed for somebody who waits.
+/// An operation that a batch executes for a blocked client.
 #[derive(Debug)]
 pub struct HandOver {
-    /// Where it waits.
+    /// The shard's blocked clients.
     line: Arc<Waiters>,
-    /// Behind so many steps of the batch.
+    /// Number of batch steps that precede the attempt.
     pub behind: usize,
-    /// Its operations, encoded: for whom it is, where several nodes share the log, and what is tried.
+    /// The encoded operations: the recipient header if the log is replicated, then the client's
+    /// operation.
     pub ops: Vec<u8>,
-    /// How many operations those are.
+    /// Number of operations in `ops`.
     pub count: u32,
-    /// For whom.
+    /// The blocked client.
     pub waiter: Arc<Waiter>,
-    /// Whether it is tried for the first time, for all its keys.
+    /// Whether this is the first attempt, which covers all keys.
     pub is_first: bool,
 }
 
-/// For which of a client's keys its operation is tried.
+/// The keys that an attempt covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
-    /// For all, before the client stands in line.
+    /// All keys, before the client is queued.
     AllAtFirst,
-    /// For all again: as in Redis, the first in the client's order serves that has something.
+    /// All keys again. As in Redis, the first non-empty key in argument order serves the client.
     All,
-    /// For the one that this argument names. Replicas of engines before the fourth expect that.
+    /// Only the key in this argument, as replicas before engine version 4 expect.
     One(usize),
 }
 
 impl HandOver {
-    /// Has the operation of `waiter` tried.
+    /// Creates an attempt for `waiter`.
     pub fn new(line: &Arc<Waiters>, waiter: Arc<Waiter>, behind: usize, keys: Keys) -> HandOver {
         let (mut ops, is_first) = (Vec::new(), keys == Keys::AllAtFirst);
         let is_shared = line.is_shared();
@@ -64,7 +65,8 @@ impl HandOver {
         HandOver { line, behind, ops, count, waiter, is_first }
     }
 
-    /// Executes its operations, the next of the entry, and takes note of what it found. `done` counts them.
+    /// Executes the attempt as the entry's next operations and records the result. `done` counts
+    /// the executed operations.
     ///
     /// # Errors
     /// As [`Applying::next`].
@@ -99,61 +101,61 @@ impl HandOver {
         self.line.enqueue_unlogged(engine, &self.waiter, term)
     }
 
-    /// It will not be applied here, or it is not known whether it was.
+    /// Releases an attempt that will not be applied here, or whose outcome is unknown.
     pub fn release(&self, outcome: Outcome) {
         self.line.release(self, outcome);
     }
 
-    /// The shard has stopped.
+    /// Fails the attempt because the shard has stopped.
     pub fn fail(&self, why: &str) {
         self.line.fail(self, why);
     }
 
-    /// Its operations.
+    /// Returns the decoded operations.
     pub fn operations(&self) -> impl Iterator<Item = OpRef<'_>> {
         operations(&self.ops).flatten()
     }
 }
 
-/// A client of some node, as the log names it.
+/// Identifies a blocked client in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Addressee {
-    /// Whose client it is.
+    /// The client's node.
     pub node: NodeId,
-    /// The number of this wait of its, among those of all the node's lives.
+    /// The wait id, unique across the node's incarnations.
     pub wait: u64,
 }
 
-/// What stands in the log before an operation that is executed for a client, so that every replica knows for
-/// whom it is.
+/// Logged before a blocked client's operation, so that every replica knows the recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// For whom the next operation is.
+    /// Recipient of the next operation's result.
     pub to: Addressee,
     /// As in [`HandOver::is_first`].
     pub is_first: bool,
-    /// How what it finds is kept; None for a client of a node whose build reads it from its own replica.
+    /// How to retain the result. `None` if the client's node runs a build that reads it from its
+    /// own replica.
     pub kept: Option<Kept>,
 }
 
-/// How the replicas keep what is found for a client.
+/// How replicas retain a blocked client's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// What the client speaks.
+    /// The client's protocol version.
     pub proto: Proto,
-    /// What its node has received, and nobody need keep any more.
+    /// The results that its node has acknowledged, which can be discarded.
     pub received: Received,
 }
 
 const ADDRESS_BYTES: usize = 17;
 const KEPT_BYTES: usize = ADDRESS_BYTES + Received::BYTES;
-/// In the byte behind the addressee: it is tried for the first time, it speaks RESP3.
+/// Flags in the byte after the recipient: first attempt, and RESP3.
 const FIRST: u8 = 1;
 const RESP3: u8 = 2;
 
 impl Address {
-    /// Appends it as an operation. It is an ECHO, which no client can have logged: every build can read
-    /// it, and one that makes nothing of it answers an error that nobody hears, and changes nothing.
+    /// Appends the header as an ECHO operation, which clients cannot log. Every build can decode
+    /// it. One that does not understand it produces a discarded error and changes nothing.
     pub fn encode(self, out: &mut Vec<u8>) {
         let mut bytes = [0; KEPT_BYTES];
         bytes[..8].copy_from_slice(&self.to.node.0.to_le_bytes());
@@ -170,7 +172,7 @@ impl Address {
         encode_op(out, CommandId::Echo, 0, Argv::from(&[&b"echo"[..], &bytes[..len]]));
     }
 
-    /// Reads it back; None from any other operation.
+    /// Decodes a header. Returns `None` for any other operation.
     pub fn decode(op: &OpRef<'_>) -> Option<Address> {
         let bytes = op.argv().get(1).filter(|_| op.command == CommandId::Echo)?;
         if ![ADDRESS_BYTES, KEPT_BYTES].contains(&bytes.len()) {
@@ -187,8 +189,8 @@ impl Address {
     }
 }
 
-/// Executes an operation for a client that speaks `proto`: what it finds, or None if that is nothing and
-/// the client waits on.
+/// Executes an operation for a client that uses `proto`. The result is `None` if the client stays
+/// blocked.
 ///
 /// # Errors
 /// As [`Applying::next`].
@@ -200,7 +202,7 @@ pub fn execute(
     applying: &mut Applying,
 ) -> Result<(Option<Found>, Effects), Unapplied> {
     let now_ms = applying.at().now_ms;
-    // A client that waits for a list waits on while none of its keys holds one.
+    // A client blocked on a list stays blocked while none of its keys holds a list.
     let finds = || match reads_streams(op.command) {
         true => engine.finds_entries(op, now_ms),
         false => awaited(op).any(|key| {
@@ -218,7 +220,7 @@ pub fn execute(
     Ok((found, effects))
 }
 
-/// Whether an operation that is tried finds anything in a key of this type.
+/// Returns whether a key of type `ty` can serve the command `tried`.
 pub fn serves(ty: Type, tried: &Spec) -> bool {
     match tried.value_type {
         ValueType::List => ty == Type::List,

@@ -1,29 +1,29 @@
-//! Who stands in which key's queue. No IO, no lock, no clock.
+//! Per-key wait queues. No I/O, locks or clock.
 //!
-//! A waiter has one number and may stand in several queues; each is in the order of the numbers. One
-//! that is called, because something may have come for it, leaves them all until it is known whether
-//! that was so, and then stands where it stood.
+//! A waiter has one sequence number and may be in several queues, each ordered by that number. A
+//! waiter scheduled for a delivery attempt leaves all its queues, and regains its position if the
+//! attempt finds nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_engine::KeyId;
 use cairn_store::Db;
 
-/// A waiter's place in line: whoever came first has the least.
+/// A waiter's sequence number, in arrival order.
 pub type Number = u64;
 
 /// The queues of all keys.
 #[derive(Debug, Default)]
 pub struct Queues {
     waiters: BTreeMap<Number, Vec<KeyId>>,
-    /// Those who wait for each key and are not called.
+    /// The unscheduled waiters of each key.
     keys: BTreeMap<KeyId, BTreeSet<Number>>,
-    /// Those who are called, each for which key.
+    /// The scheduled waiters, each with its key.
     called: BTreeMap<Number, KeyId>,
 }
 
 impl Queues {
-    /// Puts somebody into the queues of some keys; a key that is named twice counts once.
+    /// Adds a waiter to the queues of its keys. Duplicate keys count once.
     pub fn add(&mut self, number: Number, mut places: Vec<KeyId>) {
         places.sort_unstable();
         places.dedup();
@@ -31,7 +31,7 @@ impl Queues {
         self.waiters.insert(number, places);
     }
 
-    /// Takes somebody out, called or not; the keys that it waited for.
+    /// Removes a waiter, scheduled or not, and returns its keys.
     pub fn remove(&mut self, number: Number) -> Vec<KeyId> {
         let places = self.waiters.remove(&number).unwrap_or_default();
         self.leave(number, &places);
@@ -39,8 +39,8 @@ impl Queues {
         places
     }
 
-    /// Calls the first in a key's queue that `fits`. None, too, while somebody who came before is called
-    /// for another key, perhaps in vain: then this is theirs.
+    /// Schedules the first waiter of a key that `fits`. Returns `None` while an earlier waiter is
+    /// scheduled for another key: if that attempt fails, it has priority here.
     pub fn call(&mut self, place: KeyId, fits: impl Fn(Number) -> bool) -> Option<Number> {
         let number = self.waiting(place).find(|number| fits(*number))?;
         let is_theirs = |(called, elsewhere): (&Number, &KeyId)| {
@@ -56,12 +56,12 @@ impl Queues {
         Some(number)
     }
 
-    /// The key for which somebody is called.
+    /// Returns the key for which a waiter is scheduled.
     pub fn called_for(&self, number: Number) -> Option<KeyId> {
         self.called.get(&number).copied()
     }
 
-    /// Has somebody stand again who was called in vain.
+    /// Requeues a waiter whose attempt found nothing.
     pub fn recall(&mut self, number: Number) {
         self.called.remove(&number);
         if let Some(places) = self.waiters.remove(&number) {
@@ -70,28 +70,28 @@ impl Queues {
         }
     }
 
-    /// The keys that are waited for by somebody who is not called.
+    /// Returns the keys with unscheduled waiters.
     pub fn keys(&self) -> impl Iterator<Item = KeyId> {
         self.keys.keys().copied()
     }
 
-    /// Those of a database.
+    /// Returns the keys of `db` with unscheduled waiters.
     pub fn keys_in(&self, db: Db) -> impl Iterator<Item = KeyId> {
         self.keys.range((db, 0)..=(db, u64::MAX)).map(|(place, _)| *place)
     }
 
-    /// The keys that somebody waits for.
+    /// Returns a waiter's keys.
     pub fn places(&self, number: Number) -> &[KeyId] {
         self.waiters.get(&number).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether anybody waits for a key, called or not.
+    /// Returns whether a key has any waiter, scheduled or not.
     pub fn is_awaited(&self, place: KeyId) -> bool {
         let is_called = |number: &Number| self.places(*number).contains(&place);
         self.keys.contains_key(&place) || self.called.keys().any(is_called)
     }
 
-    /// Those who wait for a key and are not called, in order.
+    /// Returns a key's unscheduled waiters, in order.
     pub fn waiting(&self, place: KeyId) -> impl Iterator<Item = Number> {
         self.keys.get(&place).into_iter().flatten().copied()
     }
@@ -148,7 +148,7 @@ mod tests {
         assert!(queues.keys.is_empty() && queues.waiters.is_empty());
     }
 
-    /// The same as a plain list of who waits, each with whether it is called.
+    /// Compares against a model: a plain list of waiters with their scheduling state.
     #[test]
     fn queues_are_a_list_that_is_searched_from_the_front() {
         for seed in 0..50 {
@@ -169,7 +169,7 @@ mod tests {
                     }
                     2 => {
                         let key = place(below(4));
-                        // Whoever is called for another key keeps those behind from this one.
+                        // A waiter scheduled for another key blocks later waiters on this one.
                         let first = list
                             .iter_mut()
                             .find(|(_, keys, called)| *called != Some(key) && keys.contains(&key));

@@ -1,7 +1,7 @@
-//! What the log has found for clients that wait, kept until their nodes have it.
+//! Results for blocked clients, retained until their nodes acknowledge them.
 //!
-//! Every replica keeps the same, in the order of the log. So a client's node asks whoever leads, and a leader that
-//! dies takes nothing along. No IO, no clock.
+//! All replicas retain the same results in log order. So a client's node can ask any leader, and a
+//! leader crash loses nothing. No I/O or clock.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,30 +11,30 @@ use cairn_protocol::ids::{LogIndex, NodeId};
 use super::LIFE_SHIFT;
 use super::hand_over::Addressee;
 
-/// Bytes that are kept for nodes that do not take what was found; beyond that the oldest go.
+/// Limit on unacknowledged results. Beyond it the oldest are dropped.
 const KEPT_BYTES_MAX: usize = 64 << 20;
-/// What one of them takes beside what was found.
+/// Overhead per delivery, excluding the result.
 const DELIVERY_BYTES: usize = 64;
-/// What is told at once, and one delivery more.
+/// Soft size limit of a page of deliveries.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// All that is kept.
+/// All retained results.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    /// What the entry has found that is being applied.
+    /// Results of the entry being applied.
     begun: Vec<Begun>,
     nodes: BTreeMap<NodeId, ToNode>,
     bytes: usize,
-    /// What entries up to this one have found is not known here.
+    /// Results of entries up to this index are unknown here.
     since: LogIndex,
 }
 
-/// What is kept for a node.
+/// The results retained for one node.
 #[derive(Debug, Default)]
 struct ToNode {
     kept: VecDeque<Delivery>,
     received: Received,
-    /// The last entry of which something was dropped that the node did not have.
+    /// The last entry from which an unacknowledged result was dropped.
     dropped: LogIndex,
 }
 
@@ -50,7 +50,7 @@ struct Delivery {
     wait: u64,
     index: LogIndex,
     found: Found,
-    /// The node was sent it as an answer, and asks when that does not arrive.
+    /// The result was sent as a direct reply. The node asks for it if the reply is lost.
     is_answered: bool,
 }
 
@@ -61,17 +61,17 @@ impl Delivery {
 }
 
 impl Deliveries {
-    /// Those behind this entry.
+    /// Creates an empty set that covers the entries after `since`.
     pub fn behind(since: LogIndex) -> Deliveries {
         Deliveries { since, ..Deliveries::default() }
     }
 
-    /// The entry that is being applied has found something.
+    /// Adds a result of the entry being applied.
     pub fn add(&mut self, to: Addressee, found: Found) {
         self.begun.push(Begun { to, found, is_answered: false });
     }
 
-    /// Entry `index` has been applied: from here on its deliveries are told.
+    /// Publishes the results of entry `index`, which has been applied.
     pub fn file(&mut self, index: LogIndex) {
         let begun = std::mem::take(&mut self.begun);
         for Begun { to, found, is_answered } in begun {
@@ -83,7 +83,7 @@ impl Deliveries {
         while self.bytes > KEPT_BYTES_MAX && self.drop_oldest() {}
     }
 
-    /// Drops what was kept for an earlier life of a node, one of whose waits this is.
+    /// Drops a node's results if they belong to a different incarnation than `wait`.
     fn begin_life(&mut self, node: NodeId, wait: u64) {
         let Some(known) = self.nodes.get(&node) else { return };
         if known.kept.front().is_some_and(|first| first.wait >> LIFE_SHIFT != wait >> LIFE_SHIFT) {
@@ -92,7 +92,7 @@ impl Deliveries {
         }
     }
 
-    /// False when nothing but the newest is left.
+    /// Drops the oldest result. Returns false if it is its node's only one.
     fn drop_oldest(&mut self) -> bool {
         let first = |node: &ToNode| node.kept.front().map(|first| first.index);
         let oldest = self
@@ -107,7 +107,7 @@ impl Deliveries {
         true
     }
 
-    /// A node, one of whose waits this is, has received so much.
+    /// Records a node's acknowledgement. `wait` identifies its incarnation.
     pub fn note_received(&mut self, node: NodeId, wait: u64, received: Received) {
         self.begin_life(node, wait);
         let Some(known) = self.nodes.get_mut(&node) else { return };
@@ -120,12 +120,12 @@ impl Deliveries {
         }
     }
 
-    /// What a node has received, as far as it has said so.
+    /// Returns a node's latest acknowledgement.
     pub fn received(&self, node: NodeId) -> Received {
         self.nodes.get(&node).map_or(Received::default(), |known| known.received)
     }
 
-    /// A client is answered what was found for it.
+    /// Marks a client's result as sent in a direct reply.
     pub fn note_answered(&mut self, to: Addressee) {
         let known = self.nodes.get_mut(&to.node);
         let own = known.into_iter().flat_map(|known| &mut known.kept);
@@ -134,7 +134,7 @@ impl Deliveries {
         begun.for_each(|begun| begun.is_answered = true);
     }
 
-    /// The last that was found for a client.
+    /// Returns a client's latest result.
     pub fn of(&self, to: Addressee) -> Option<Found> {
         if let Some(begun) = self.begun.iter().rev().find(|begun| begun.to == to) {
             return Some(begun.found.clone());
@@ -143,14 +143,14 @@ impl Deliveries {
         kept.iter().rev().find(|delivery| delivery.wait == to.wait).map(|own| own.found.clone())
     }
 
-    /// The entry behind which all is known that was found for clients of a node.
+    /// Returns the index after which all results for `node` are known.
     pub fn since(&self, node: NodeId) -> LogIndex {
         let dropped = self.nodes.get(&node).map_or(LogIndex(0), |known| known.dropped);
         self.since.max(dropped)
     }
 
-    /// What is told to a node that knows all up to `upto`, and the last entry that this tells of: `applied` at
-    /// most, for another leader may have been further.
+    /// Returns a page of results after `upto`, and the last index it covers. That is at most
+    /// `applied`, since another leader may have been further ahead.
     pub fn page(
         &self,
         node: NodeId,
@@ -211,7 +211,7 @@ mod tests {
         kept.note_received(ONE, LIFE + 9, Received { upto: LogIndex(5), below: LIFE + 9 });
         assert_eq!(told(&kept, 0, 9), (vec![3], 9));
         assert_eq!(kept.since(ONE), LogIndex(3));
-        // It was started anew: nobody there waits for what is from before.
+        // The node has restarted, so no client is waiting for the earlier results.
         file(&mut kept, 8, &[(8 << LIFE_SHIFT) + 4], 1);
         assert_eq!(told(&kept, 0, 9), (vec![4], 9));
         kept.note_received(ONE, 8 << LIFE_SHIFT, Received::ALL);

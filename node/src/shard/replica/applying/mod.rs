@@ -1,5 +1,5 @@
-//! An entry that openraft has agreed on is done to the engine, whoever proposed it, and answered if that was
-//! this node.
+//! Applies committed entries to the engine, and completes the submissions of those proposed by this
+//! node.
 
 mod pull;
 mod run;
@@ -32,17 +32,17 @@ use crate::shard::room;
 use crate::shard::stuck_note::StuckNote;
 use crate::shard::write_guard::WriteGuard;
 
-/// How often an entry of another node's waits for room, and how long each time at most.
+/// How many times a remote entry waits for space, and the timeout of each wait.
 const ROOM_ROUNDS: u32 = 2;
 const ROOM_WAIT: Duration = Duration::from_millis(500);
 
-/// The part of an entry that is done aside.
+/// The offloaded part of applying an entry.
 enum Work {
-    /// All of it; these are its bytes in the log.
+    /// Apply the whole entry, given its log payload.
     Begin(Summed),
-    /// The operation that has failed is taken back.
+    /// Roll back the failed operation.
     GoBack(Failure),
-    /// The rest of it.
+    /// Apply the rest of the entry.
     GoOn,
 }
 
@@ -50,7 +50,7 @@ fn apply_agreed(replica: &Replica, id: LogId, entry: Agreed) -> Result<Option<As
     if replica.failures.is_held()
         && id.index.0 <= replica.failures.pulled_upto.load(Ordering::Relaxed)
     {
-        // A peer's pool has brought it.
+        // The pool pulled from a peer already includes this entry.
         replica.failures.end_hold(replica, id.index);
         return Ok(None);
     }
@@ -87,11 +87,11 @@ fn apply_operations(
         true => run.apply_or_go_back(replica, replica.engine.write())?,
         false => run.attempt(replica, replica.engine.write())?,
     };
-    // A replay may take so long that heartbeats must not wait for it.
+    // Offload the rollback: its replay could delay heartbeats.
     Ok(failure.map(|failure| run.apply_aside(replica, Work::GoBack(failure))))
 }
 
-/// Stands before the first operation of an entry.
+/// Returns a cursor at the entry's first operation.
 pub(super) fn begin_entry(
     replica: &Replica,
     id: LogId,
@@ -108,7 +108,7 @@ fn read_entry<'p>(
     Operations::decode(payload).map_err(|error| halted_at(replica, id.index.0, &error))
 }
 
-/// An entry of another node's with all its operations in it.
+/// Expands a remote entry by inlining its staged operations.
 fn unfolded(replica: &Replica, id: LogId, payload: Summed) -> Result<Summed, GroupError> {
     if !read_entry(replica, id, &payload).is_ok_and(|entry| staged_for(&entry).is_some()) {
         return Ok(payload);
@@ -118,8 +118,9 @@ fn unfolded(replica: &Replica, id: LogId, payload: Summed) -> Result<Summed, Gro
     Ok(whole.map_or(payload, Summed::on_demand))
 }
 
-/// Whether an entry is applied aside, and whether readers get a stand-in meanwhile. The group's heartbeats must not
-/// wait for an entry that may take long, or has to wait for room. A lone node has none.
+/// Returns whether to offload the entry, and whether readers get a read snapshot meanwhile. An
+/// entry that is slow or must wait for space must not delay heartbeats. A standalone node has no
+/// heartbeats.
 fn place_of(
     replica: &Replica,
     own: Option<&InFlight>,
@@ -129,7 +130,7 @@ fn place_of(
     if own.map_or_else(|| staged_for(operations), |own| own.staged).is_some() {
         return (true, true);
     }
-    // An entry that was proposed here has found room before.
+    // Locally proposed entries have already passed the space check.
     let may_lack_room = replica.is_medium_full() || own.is_none() && !replica.is_alone();
     if may_lack_room && !has_room(replica, operations) {
         return (true, false);
@@ -152,9 +153,9 @@ fn has_room(replica: &Replica, operations: &Operations<'_>) -> bool {
     room::fit(&replica.engine.read(), operations).is_ok()
 }
 
-/// Has the pool committed and evacuated before an entry that another node proposed is applied and
-/// finds no room: what the leader's pool had room for may not fit in this one as it is. Where the
-/// medium has none, waits until it has. To be called aside: it blocks its thread.
+/// Waits for checkpoints and compaction to free space for a remote entry: what fit in the leader's
+/// pool may not fit in this one. If the disk is full, waits until it has space. Blocks, so it must
+/// be offloaded.
 fn await_room(replica: &Replica, operations: &Operations<'_>) {
     let mut round = 0;
     while round < ROOM_ROUNDS || replica.is_medium_full() && replica.stop_reason().is_none() {
@@ -162,7 +163,7 @@ fn await_room(replica: &Replica, operations: &Operations<'_>) {
         let lacks_room = || {
             let Err(wanted) = room::fit(&replica.engine.read(), operations) else { return false };
             replica.pool_room.want(wanted);
-            // An entry that finds no room in the end makes the pool larger than it should be.
+            // If the entry still does not fit, the pool grows beyond its capacity.
             replica.pace.hurry();
             replica.pace.has_begun()
         };
@@ -172,8 +173,8 @@ fn await_room(replica: &Replica, operations: &Operations<'_>) {
     }
 }
 
-/// Halts, because an operation of entry `index` failed; ends the node if all that it lacked was room
-/// on a disk: whatever starts it again finds the entry in the log.
+/// Halts the replica after an operation of entry `index` failed. If the cause was a full disk,
+/// stops the node instead: a restart replays the entry from the log.
 fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
     if !fatal.source.is_no_room() {
         return halted_at(replica, index, fatal);
@@ -186,7 +187,7 @@ fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
     GroupError { reason }
 }
 
-/// Halts, because entry `index` cannot be applied; returns why.
+/// Halts the replica because entry `index` cannot be applied, and returns the error.
 fn halted_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> GroupError {
     let reason =
         format!("log entry {index} could not be applied: {why}; this shard serves no more writes");
@@ -195,8 +196,8 @@ fn halted_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> Grou
 }
 
 impl Run<'static> {
-    /// Applies an entry where it holds up nobody but those who want the engine. Nothing is proposed
-    /// meanwhile: that takes a look at the engine.
+    /// Applies an entry on a worker thread, blocking only users of the engine. Nothing is proposed
+    /// meanwhile, because proposing reads the engine.
     fn apply_aside(mut self, replica: &Replica, mut work: Work) -> Aside {
         let replica = replica.itself();
         replica.progress.is_aside.store(true, Ordering::SeqCst);
@@ -217,7 +218,8 @@ impl Run<'static> {
                 };
                 let way = replica.failures.stand(&replica, &failure).await;
                 if way.inspect_err(|_| self.abandon(&replica))? == Way::Replaced {
-                    // Not sooner: if no pool comes, the rest of the entry is still executed from its batches.
+                    // Not earlier: if no pool arrives, the rest of the entry is still executed from
+                    // its batches.
                     self.abandon(&replica);
                     *replica.progress.demand.lock() = Demand::default();
                     replica.failures.end_hold(&replica, failure.at.entry);
@@ -231,7 +233,7 @@ impl Run<'static> {
 }
 
 impl Run<'_> {
-    /// Gives another node's entry the operations that it only names. All that were proposed here are at hand.
+    /// Inlines the staged operations of a remote entry. Local entries already have theirs.
     fn unfold(&mut self, replica: &Replica, id: LogId) -> Result<(), GroupError> {
         if let Source::Foreign(payload, _) = &mut self.source {
             *payload = unfolded(replica, id, std::mem::take(payload))?;
@@ -239,7 +241,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Does its part of an entry on a thread that may wait.
+    /// Performs `work` on a thread that may block.
     fn work_on(&mut self, replica: &Replica, work: Work) -> Result<Option<Failure>, GroupError> {
         let id = LogId::new(self.applying.term(), self.applying.position().entry);
         match work {
@@ -268,8 +270,8 @@ impl Run<'_> {
         self.apply_or_go_back(replica, replica.engine.write())
     }
 
-    /// Applies what is left of an entry. If an operation fails, a lone node declares it void and goes on. A member
-    /// goes back to right before it, and returns the failure.
+    /// Applies the rest of the entry. If an operation fails, a standalone node aborts it and
+    /// continues. A group member rolls back to just before it and returns the failure.
     pub(super) fn apply_or_go_back(
         &mut self,
         replica: &Replica,
@@ -288,8 +290,8 @@ impl Run<'_> {
         Ok(None)
     }
 
-    /// Executes what is left of an entry, ends it and answers it: every entry takes effect here. After a failure
-    /// the engine is closed to all until the replica [has gone back](go_back).
+    /// Executes the rest of the entry, finishes it and replies. Every entry takes effect here.
+    /// After a failure the engine is inaccessible until the replica [has rolled back](go_back).
     fn attempt(
         &mut self,
         replica: &Replica,
@@ -339,7 +341,7 @@ impl Run<'_> {
                     why => halted_at(replica, at.entry.0, &why),
                 }
             }
-            // No operation is to blame for a panic between two of them.
+            // A panic between operations cannot be attributed to either.
             Err(panic) => {
                 drop(turn);
                 halted_at(replica, at.entry.0, &panic)
@@ -349,7 +351,8 @@ impl Run<'_> {
         Err(halted)
     }
 
-    /// Ends an entry whose operations were all executed. `dead_before` had died in the epoch when it began.
+    /// Finishes a fully executed entry. `dead_before` is the epoch's dead byte count at the start
+    /// of the entry.
     fn finish(
         &self,
         replica: &Replica,
@@ -357,7 +360,7 @@ impl Run<'_> {
         dead_before: u64,
     ) -> Result<(), Fatal> {
         let ((ops, bytes), now_ms) = (self.size, self.applying.at().now_ms);
-        // Reading generations begin anew meanwhile, and evacuation leaves dead blocks too: neither counts.
+        // Count only this entry's dead bytes, not those from new reader generations or compaction.
         let dead_bytes = turn.engine().store().epoch_dead_bytes().saturating_sub(dead_before);
         self.applying.finish(turn.engine())?;
         Replica::follow_limit(turn.engine());
@@ -429,8 +432,8 @@ impl Applier for Replica {
         {
             if self.is_alone() { self.refuse(submission) } else { submission.end(outcome) }
         }
-        // Batches may wait behind an entry of the leader's own, such as an eviction. A leader that hands over would
-        // propose that again and again, without a pause.
+        // Batches may be queued behind an internal entry, such as an eviction. During a leadership
+        // transfer the leader would otherwise re-propose it in a busy loop.
         if outcome == Outcome::NotLeader && !self.is_alone() {
             self.give_back_queued();
         }

@@ -1,6 +1,8 @@
-//! A member that cannot apply an entry takes the pool of one that has. The pool comes as a backup does.
+//! A member that cannot apply an entry pulls the pool of a member that has applied it, using the
+//! backup protocol.
 //!
-//! openraft knows nothing of this. It goes on handing over entries, and those that the pool has are passed over.
+//! openraft is unaware of this. It keeps delivering entries, and those the new pool already
+//! includes are skipped.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -19,10 +21,10 @@ use crate::shard::replica::Replica;
 use crate::shard::start::block_on;
 use crate::transport::{Call, Class};
 
-/// The time for one step. The first waits for a commit.
+/// Timeout per request. The first request waits for a checkpoint.
 const STEP_WITHIN: Duration = Duration::from_secs(70);
 
-/// The bytes of a peer's pool, piece by piece.
+/// Reads a peer's pool in chunks.
 struct Pieces<'r> {
     replica: &'r Replica,
     from: NodeId,
@@ -56,8 +58,8 @@ impl Read for Pieces<'_> {
     }
 }
 
-/// Puts the pool of `from`, with at least the entries up to `upto`, in the place of this one. False when that
-/// has failed, and the log says why. Within the executor.
+/// Replaces the local pool with that of `from`, which must cover `upto`. On failure, logs the
+/// reason and returns false. Must run on the executor.
 pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: LogIndex) -> bool {
     if replica.leads() {
         replica.hand_to(from);
@@ -79,14 +81,14 @@ pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: Log
 
 fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Imported, String> {
     replica.location.check_replaceable()?;
-    // A pool that the leader has begun to send lies in the same file.
+    // A snapshot transfer from the leader would use the same file.
     *replica.arriving.lock() = None;
     let mut id = entropy::random_16();
     id[..8].copy_from_slice(&upto.0.to_le_bytes());
     let mut pieces = Pieces { replica, from, id, piece: Bytes::new() };
     pieces.ask(BackupStep::BeginBehind)?;
     let imported = import(replica, &mut pieces);
-    // The other node lets go of it by itself after a minute.
+    // If this fails, the peer releases the backup after a minute.
     let _ = pieces.ask(BackupStep::End);
     imported.map_err(|error| error.to_string())
 }
@@ -97,10 +99,10 @@ fn import(
 ) -> Result<Imported, Box<dyn std::error::Error>> {
     let mut backup = BackupReader::open(pieces)?;
     let (head, mut options) = (backup.head().clone(), replica.pool_options());
-    // The operation may have made the other pool larger than the limit allows.
+    // The operation may have grown the peer's pool beyond the limit.
     options.capacity_bytes = options.capacity_bytes.max(head.pool_bytes());
     let mut import = replica.location.arrive(head, &options)?;
-    // The end mark is not read: finishing checks all of the pool.
+    // The end marker is not read, because finishing the import verifies the whole pool.
     while import.wanted() < import.head().chunks()
         && let Some((number, chunk)) = backup.next_chunk()?
     {

@@ -1,5 +1,5 @@
-//! An entry on its way into the engine: where its operations come from, and how far they have got. A run that has
-//! failed at an operation can go on from there.
+//! State of an entry being applied: the source of its operations and the progress so far. It can
+//! resume at a failed operation.
 
 use std::sync::Arc;
 
@@ -22,30 +22,30 @@ use crate::shard::write_guard::WriteGuard;
 pub(crate) struct Run<'p> {
     pub(crate) applying: Applying,
     pub(crate) source: Source<'p>,
-    /// Operations and bytes so far, for the pace of epochs.
+    /// Operations and bytes applied so far, for epoch pacing.
     pub(crate) size: (u64, u64),
-    /// What had died in the epoch when the entry began, if that was before its first operation.
+    /// The epoch's dead bytes at the start of the entry, if work began before its first operation.
     pub(crate) dead_before: Option<u64>,
-    /// Readers get a stand-in while it is applied.
+    /// Readers use a read snapshot while the entry is applied.
     pub(crate) is_long: bool,
 }
 
-/// Where an entry's operations are at hand.
+/// Source of an entry's operations.
 pub(crate) enum Source<'p> {
-    /// In the batches that were proposed here, and that wait for their replies.
+    /// Locally proposed batches that await replies.
     Own(Own),
-    /// In the bytes of another node's entry, or of an earlier run's.
+    /// The payload of an entry from another node or an earlier run.
     Foreign(Summed, Option<Address>),
-    /// In a connection's buffer, with its checksums and the reply.
+    /// A chunk in a connection's buffer, with its checksums and reply buffer.
     Piece(Piece<'p>, Arc<Checksums>, Vec<u8>),
 }
 
 /// The batches of an entry.
 pub(crate) struct Own {
     pub(super) entry: InFlight,
-    /// So many are applied, and so much of the next one.
+    /// Number of batches applied, and progress within the next.
     done: (usize, Done),
-    /// Whether the staged operations were there when the entry began.
+    /// Whether the staged operations existed at the start of the entry.
     has_staged: Option<bool>,
 }
 
@@ -54,7 +54,7 @@ impl Source<'_> {
         Source::Own(Own { entry, done: Default::default(), has_staged: None })
     }
 
-    /// The checksums of its long values, whose bytes it keeps alive.
+    /// Returns the checksums of the large values that this source keeps alive.
     pub(super) fn checksums(&self) -> Option<&Arc<Checksums>> {
         match self {
             Source::Own(own) => own.entry.long_values.as_ref()?.payload.chunks(),
@@ -97,24 +97,24 @@ impl<'p> Run<'p> {
         Ok(())
     }
 
-    /// Whether some of its transactions may be the writes of scripts.
+    /// Returns whether any of the entry's transactions may hold script writes.
     pub(super) fn may_have_scripts(&self) -> bool {
         let Source::Own(own) = &self.source else { return true };
         own.entry.submissions.iter().any(|submission| submission.batch().is_rehearsed())
     }
 
-    /// Lets the clients have their replies, once the entry is whole.
+    /// Completes the submissions once the entry is fully applied.
     pub(super) fn answer(&self) {
         if let Source::Own(own) = &self.source {
             own.entry.submissions.iter().for_each(|submission| submission.finish());
         }
     }
 
-    /// Ends the wait of its clients, for the rest will not be applied here.
+    /// Completes the submissions of an entry whose remainder will not be applied here.
     pub(super) fn abandon(&mut self, replica: &Replica) {
         let Source::Own(own) = &mut self.source else { return };
         for (at, submission) in std::mem::take(&mut own.entry.submissions).iter().enumerate() {
-            // The first are in the log, and were applied.
+            // The first batches were logged and applied.
             if at < own.done.0 { submission.finish() } else { replica.leave(submission) }
         }
     }
@@ -141,7 +141,7 @@ impl Own {
             let (mut batch, is_last) = (submission.batch(), at + 1 == submissions.len());
             let writes = self.entry.long_values.as_ref().and_then(|long| long.writes_of(at));
             match self.has_staged {
-                // The other replicas have not got these operations either.
+                // The other replicas lack these operations too.
                 Some(false) if is_last => batch.fail(LOST_STAGE),
                 _ => batch.apply(turn, applying, &mut self.done.1, writes)?,
             }
@@ -164,11 +164,11 @@ impl Own {
     }
 }
 
-/// Applies what another node has proposed, and keeps what it finds for clients that wait.
+/// Applies a remote entry and retains the results intended for blocked clients.
 struct Following<'f, 'g> {
     turn: &'f mut WriteGuard<'g>,
     waiters: &'f Waiters,
-    /// For whom the next operation is.
+    /// The blocked client that the next operation serves.
     next_for: &'f mut Option<Address>,
     each_bytes: usize,
 }
@@ -193,8 +193,8 @@ impl Executes for Following<'_, '_> {
     }
 }
 
-/// Starts fetching the keys of the next batches that have one command each: those of clients that wait for
-/// every reply.
+/// Prefetches the keys of upcoming single-command batches, which come from clients that do not
+/// pipeline.
 fn prefetch(engine: &Engine, next: &[Arc<Submission>]) {
     if next.len() < 2 {
         return;

@@ -1,13 +1,14 @@
-//! An operation that is agreed on, and that this replica cannot apply.
+//! Handles a committed operation that this replica cannot apply.
 //!
-//! 1. The replica goes back to its last epoch, replays up to that operation, and stands there. Raft goes on.
-//! 2. The leader asks the members, and logs that the operation is void if the [verdict](super::verdict) allows it.
-//!    A lone node does so at once.
-//! 3. The replica finds that entry ahead in its log, skips the operation, and goes on. If another member has applied
-//!    the operation instead, the replica [takes its pool](super::pull).
+//! 1. The replica rolls back to its last epoch, replays up to the operation, and stalls there. Raft
+//!    keeps running.
+//! 2. The leader polls the members and logs an abort record if the [verdict](super::verdict) allows
+//!    it. A standalone node does so immediately.
+//! 3. The replica finds the abort record ahead in its log, skips the operation, and continues. If
+//!    another member has applied the operation instead, the replica [pulls its pool](super::pull).
 //!
-//! Nothing is proposed and no epoch ends from the failure until the entry with the void is applied. So a pool whose
-//! last entry lies between the two has executed the operation.
+//! From the failure until the abort record is applied, nothing is proposed and no epoch ends. So a
+//! pool whose last entry is between the two has executed the operation.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,11 +38,12 @@ use crate::shard::replica::Replica;
 use crate::shard::stuck_note::StuckNote;
 use crate::transport::{Call, Class};
 
-/// Between two looks at the log, at first and after a long wait.
+/// Minimum and maximum interval for polling the log.
 const LOOK: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
-/// How long a member may take to answer. A follower waits so long for the leader's void before it asks by itself.
+/// Timeout for a member's reply. Also how long a follower waits for the leader's abort record
+/// before polling the members itself.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
-/// After so long a wait is more than a pause: the operator is told, and a lost proposal is made again.
+/// After this long, the stall is reported to the operator and a lost proposal is retried.
 const LONG: Duration = Duration::from_secs(2);
 /// Terms whose leaders are remembered.
 const TERMS: usize = 64;
@@ -54,39 +56,40 @@ pub(crate) struct Failure {
     pub(super) at: Position,
     /// The term of its entry.
     term: Term,
-    /// None where it must not be declared void without an operator.
+    /// `None` if only an operator may abort the operation.
     cause: Option<VoidCause>,
-    /// The void that it declares, if the trouble is that this replica has executed the void operation.
+    /// Set if this operation is the abort record of an operation that this replica has executed.
     executed: Option<Void>,
     /// Later transactions of its entry may be scripts that saw its writes.
     may_have_scripts: bool,
     reason: String,
 }
 
-/// How a replica gets on.
+/// How a stalled replica resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// With the operation that has failed: it is void now, or has more room.
+    /// Retry the failed operation, which is now aborted or has more space.
     Again,
-    /// Behind the entries of a peer's pool.
+    /// Continue after the entries covered by a peer's pool.
     Replaced,
 }
 
-/// What a replica knows of operations that fail.
+/// A replica's state for handling failed operations.
 #[derive(Debug)]
 pub(crate) struct Failures {
     /// Nothing may be proposed, and no epoch may end.
     is_held: AtomicBool,
-    /// Where it stands, and what it tells the others of that.
+    /// The failure it is stalled on, and the status it reports to peers.
     stands: Mutex<Option<(Failure, Word)>>,
-    /// The pool is a peer's, and has the entries up to here, which openraft has yet to hand over.
+    /// Last index covered by a pool pulled from a peer. openraft has yet to deliver these entries.
     pub(crate) pulled_upto: AtomicU64,
     /// An earlier run may have applied the entries before this one.
     new_from: LogIndex,
-    /// The last operation that was given more room, and whether that was all that it can ever have had.
+    /// The last operation retried with more space, and whether that was the most it could ever have
+    /// had.
     widened: Mutex<Option<(Position, bool)>>,
     leaders: Mutex<VecDeque<(Term, NodeId)>>,
-    /// The last operation that was void, and why.
+    /// Description of the last aborted operation.
     last_void: Mutex<Option<String>>,
 }
 
@@ -114,7 +117,7 @@ impl Failures {
         leaders.push_front((term, leader));
     }
 
-    /// Who has led since an entry of `term`, behind which the log has `ahead`.
+    /// Returns the leaders since an entry of `term`. `ahead` summarizes the log after that entry.
     fn leaders(&self, term: Term, ahead: &Ahead) -> Leaders {
         let known = self.leaders.lock();
         let leader = |term: &Term| known.iter().find(|(led, _)| led == term).map(|(_, node)| *node);
@@ -125,8 +128,8 @@ impl Failures {
         }
     }
 
-    /// Locks the engine against all others until [`go_back`] is done, if that can help. The caller
-    /// holds the write lock.
+    /// Makes the engine inaccessible until [`go_back`] completes, if a rollback can help. The
+    /// caller holds the write lock.
     pub(super) fn begin(
         &self,
         replica: &Replica,
@@ -155,7 +158,7 @@ impl Failures {
         Some(failure)
     }
 
-    /// Has a lone node's log say that the operation is void.
+    /// Logs an abort record on a standalone node.
     pub(super) fn void_alone(
         &self,
         replica: &Replica,
@@ -183,7 +186,8 @@ impl Failures {
     fn learn_voids(&self, replica: &Replica, failure: &Failure, voids: &[(Void, LogIndex)]) {
         let mut engine = replica.engine.write();
         for (void, logged_at) in voids {
-            // The void of an earlier operation finds this replica out when its entry is applied.
+            // An abort record for an earlier operation is detected as a conflict when its entry is
+            // applied.
             if void.at >= failure.at && !engine.is_void(void.at) {
                 engine.learn_void(*void, *logged_at);
                 replica.stats.count(Counter::voided_operations, 1);
@@ -196,7 +200,7 @@ impl Failures {
         *self.stands.lock() = None;
     }
 
-    /// Waits until a member can get on. Within the executor.
+    /// Waits until a stalled member can resume. Must run on the executor.
     ///
     /// # Errors
     /// The replica has stopped.
@@ -229,7 +233,8 @@ impl Failures {
         }
     }
 
-    /// Leaves the note for `cairn repair`, and hears by it whether an operator gives the operation up.
+    /// Writes the marker for `cairn repair`, and checks it for an operator's decision to abort the
+    /// operation.
     fn keep_note(&self, replica: &Replica, failure: &Failure, is_first: bool) {
         if is_first {
             tracing::error!("{}", replica.stuck().unwrap_or_default());
@@ -245,7 +250,8 @@ impl Failures {
         }
     }
 
-    /// Has an operation tried once more with more room, if it has lacked room and an earlier run may have applied it.
+    /// Allows one retry with more space, if the operation ran out of space and an earlier run may
+    /// have applied it.
     fn try_with_more_room(&self, replica: &Replica, failure: &Failure) -> bool {
         let mut widened = self.widened.lock();
         let is_tried = widened.is_some_and(|(at, _)| at == failure.at);
@@ -256,7 +262,7 @@ impl Failures {
         true
     }
 
-    /// Asks all members, until their answers settle something.
+    /// Polls all members until their replies yield a verdict.
     async fn ask_members(&self, replica: &Replica, at: Position, leaders: &Leaders) -> Verdict {
         let Some(transport) = replica.transport.get() else { return Verdict::Wait };
         let own = transport.node();
@@ -287,7 +293,7 @@ impl Failures {
     }
 
     fn word_on(&self, replica: &Replica, at: Position) -> Word {
-        // The applied entry is read first: the replica is held before it skips anything.
+        // Read the applied index first: the hold is set before anything is skipped.
         let applied = replica.applied();
         let is_past = applied >= at.entry && !self.is_held() && replica.stop_reason().is_none();
         match &*self.stands.lock() {
@@ -297,7 +303,7 @@ impl Failures {
         }
     }
 
-    /// Answers a member that is stuck at the operation in this place.
+    /// Replies to a member that is stuck at the encoded position `at`.
     pub(crate) fn tell_of_stuck(&self, replica: &Replica, at: &[u8]) -> Forwarded {
         let word = Position::decode(at).map_or(Word::Nothing, |at| self.word_on(replica, at));
         let applied = if let Word::Past(applied) = word { applied } else { LogIndex(0) };
@@ -305,15 +311,16 @@ impl Failures {
         Forwarded::Done { count: word.number(), flags: STUCK, payload }
     }
 
-    /// Lets epochs end and entries be proposed again, if nothing is left to wait for after entry `index`.
+    /// Re-enables sealing and proposing if nothing is pending after entry `index`.
     pub(crate) fn end_hold(&self, replica: &Replica, index: LogIndex) {
         let is_ahead = index.0 < self.pulled_upto.load(Ordering::Relaxed);
         if is_ahead || replica.read().awaits_void() {
             return;
         }
-        // A void operation may have been about scripts. A script that still runs is overtaken, and forgets them itself.
+        // The aborted operation may have affected scripts. A running script is invalidated and
+        // clears the cache itself.
         replica.scripting.forget_unless_running();
-        // Writers wait for a commit, so that the next failure need not go so far back.
+        // Stall writers until a checkpoint, to shorten the replay after the next failure.
         let waits = replica.pace.has_begun();
         if waits {
             replica.pace.pause();
@@ -324,7 +331,7 @@ impl Failures {
 }
 
 impl Replica {
-    /// The operation at which the replica stands, and what it waits for.
+    /// Describes the operation the replica is stalled on, and what it waits for.
     pub fn stuck(&self) -> Option<String> {
         let stands = self.failures.stands.lock();
         let (Failure { at, reason, .. }, _) = stands.as_ref()?;
@@ -335,7 +342,7 @@ impl Replica {
         ))
     }
 
-    /// The last operation that was void since the start, and why.
+    /// Describes the last operation aborted since startup.
     pub fn last_void(&self) -> Option<String> {
         self.failures.last_void.lock().clone()
     }
@@ -345,12 +352,12 @@ fn entries(replica: &Replica) -> Entries<'_> {
     Entries { log: &replica.log, shard: replica.shard }
 }
 
-/// Makes the engine what it was right before the operation that has failed. It takes as long as a replay.
+/// Rolls the engine back to just before the failed operation. Takes as long as a replay.
 pub(super) fn go_back(replica: &Replica, failure: &Failure) {
     replica.engine.mend(|engine| {
         if let Some(void) = failure.executed {
             if engine.store().sealed_applied().1 >= void.at.entry {
-                // An epoch has its writes, so only another pool helps.
+                // A sealed epoch includes its writes, so only a peer's pool can help.
                 return;
             }
             engine.learn_void(void, failure.at.entry);
@@ -358,7 +365,7 @@ pub(super) fn go_back(replica: &Replica, failure: &Failure) {
         let store = engine.store();
         let (capacity_bytes, most_bytes) = (store.usage().capacity_bytes, store.capacity_bytes_max());
         let replay = |engine: &mut Engine| {
-            // Readers may still hold the blocks that these entries took the first time.
+            // Readers may still pin the blocks that these entries allocated the first time.
             engine.store_mut().set_capacity_bytes(most_bytes);
             let replayed = entries(replica, ).replay(engine, Some(failure.at), &mut Replayed::default());
             engine.store_mut().set_capacity_bytes(capacity_bytes);
@@ -366,7 +373,7 @@ pub(super) fn go_back(replica: &Replica, failure: &Failure) {
         };
         let gone_back = unless_panic(|| engine.rewind(replay)).and_then(|rewound| rewound);
         if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
-            // The data in memory are older than what was acknowledged, and nobody must see them.
+            // The in-memory state lacks acknowledged writes and must not be served.
             eprintln!(
                 "cairn: shard {} cannot go back to {}: {why}; nothing is lost: start the node again",
                 replica.shard, failure.at
@@ -382,14 +389,14 @@ impl Failure {
     }
 }
 
-/// A member's wait at one operation.
+/// State of a member stalled on one operation.
 struct Stand<'f> {
     failure: &'f Failure,
     since: Instant,
-    /// What the agreed entries behind it say, up to `seen_upto`.
+    /// Summary of the committed entries after it, up to `seen_upto`.
     agreed: Ahead,
     seen_upto: LogIndex,
-    /// When this member has last proposed the void, or failed to get a pool.
+    /// When this member last proposed the abort record or failed to pull a pool.
     tried: Option<Instant>,
 }
 
@@ -398,7 +405,7 @@ impl<'f> Stand<'f> {
         Stand { failure, since, agreed: Ahead::default(), seen_upto: failure.at.entry, tried: None }
     }
 
-    /// What all entries behind it say, agreed or not.
+    /// Scans all later entries, committed or not.
     fn look(&mut self, replica: &Replica, consensus: &Consensus) -> Ahead {
         let committed = consensus.look().committed().unwrap_or_default();
         let entries = entries(replica);
@@ -407,7 +414,7 @@ impl<'f> Stand<'f> {
             (self.agreed, self.seen_upto) = (agreed, self.seen_upto.max(committed));
         }
         let mut all = self.agreed.clone();
-        // Entries that another leader replaces meanwhile cannot be read, and then nobody knows who has led.
+        // Entries overwritten by a new leader cannot be read. The set of leaders is then unknown.
         all.has_members |=
             entries.look_ahead(self.seen_upto.next()..entries.end(), &mut all).is_err();
         all
@@ -436,18 +443,19 @@ impl<'f> Stand<'f> {
         }
         let leaders = replica.failures.leaders(failure.term, &ahead);
         let verdict = replica.failures.ask_members(replica, failure.at, &leaders).await;
-        // The answers have taken time.
+        // The log may have grown while waiting for replies.
         let later = self.look(replica, consensus);
         if self.has_void(&later) {
             return None;
         }
-        // The log of this term's leader has the entries of all that have led before it.
+        // The current leader's log includes the entries of all earlier leaders.
         let last_term = ahead.terms.last().copied().unwrap_or(failure.term);
         let may_declare = replica.leads() && last_term == term;
         let cause = match verdict {
             Verdict::Void if may_declare => failure.cause?,
             Verdict::GiveUp if may_declare => VoidCause::Operator,
-            // The other member may have skipped it, by a void that has yet to arrive here.
+            // The peer may have skipped the operation because of an abort record that has not
+            // arrived here yet.
             Verdict::TakePool(_, upto) if upto > self.seen_upto && now - self.since < LONG => {
                 return None;
             }

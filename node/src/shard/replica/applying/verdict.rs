@@ -1,24 +1,25 @@
-//! What becomes of an operation that a member cannot apply: a pure function of what the members say of it.
+//! Decides how to resolve an operation that a member cannot apply. A pure function of the members'
+//! reports.
 
 use cairn_protocol::ids::{LogIndex, NodeId};
 
-/// What a member says of an operation.
+/// A member's status for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Word {
-    /// It has not come to it yet, is stuck elsewhere, or does not answer.
+    /// The member has not reached it, is stuck elsewhere, or does not reply.
     Nothing,
-    /// It fails there, for a reason that may be its own.
+    /// The operation fails there, possibly for a local reason.
     Stuck,
-    /// It fails there, and the fault is the operation's.
+    /// The operation fails there through its own fault.
     Fails,
-    /// It fails there, and its operator gives the operation up.
+    /// The operation fails there, and the operator has chosen to abort it.
     GivenUp,
-    /// It has applied all up to this later entry.
+    /// The member has applied everything up to this later entry.
     Past(LogIndex),
 }
 
 impl Word {
-    /// Its number on the wire. That of [`Word::Past`] comes with the entry.
+    /// Returns the wire code. The index of [`Word::Past`] is sent separately.
     pub(crate) fn number(self) -> u32 {
         match self {
             Word::Nothing => 0,
@@ -35,7 +36,7 @@ impl Word {
     }
 }
 
-/// A member, and what it says.
+/// A member and its reported status.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Witness {
     pub(super) node: NodeId,
@@ -43,10 +44,10 @@ pub(super) struct Witness {
     pub(super) word: Word,
 }
 
-/// Who may have acknowledged the operation, or shown its writes to a client.
+/// The nodes that may have acknowledged the operation or exposed its writes to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Leaders {
-    /// These have led since it was proposed.
+    /// The leaders since it was proposed.
     Known(Vec<NodeId>),
     /// Any of the voters.
     AmongVoters,
@@ -54,16 +55,17 @@ pub(super) enum Leaders {
     Unknown,
 }
 
-/// What is to be done.
+/// The action to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Nothing yet.
     Wait,
-    /// The leader declares it void: nobody can have acknowledged it.
+    /// The leader aborts the operation: no node can have acknowledged it.
     Void,
-    /// The same, for an operator accepts the loss.
+    /// The leader aborts the operation because an operator accepts the loss.
     GiveUp,
-    /// It counts, so the stuck member takes the pool of this one, which has applied so much.
+    /// The operation stands. The stuck member pulls the pool of this node, which has applied up to
+    /// this index.
     TakePool(NodeId, LogIndex),
 }
 

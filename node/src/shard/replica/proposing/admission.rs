@@ -1,7 +1,7 @@
-//! No entry is proposed that may find no room in the pool.
+//! Admission control: an entry is proposed only if it will fit in the pool.
 //!
-//! An estimate admits nearly every write. A write whose estimate does not fit has a trial, and goes by what that
-//! takes.
+//! An estimate admits nearly every write. A write whose estimate does not fit is executed
+//! speculatively and admitted by its measured usage.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,35 +19,35 @@ use crate::shard::replica::in_flight::InFlight;
 use crate::shard::replica::{Replica, refuse};
 use crate::shard::room;
 
-/// The verdict on a submission that is about to be proposed.
+/// The admission decision for a submission.
 pub(super) enum Admission {
-    /// Its operations find room; that is what they may take.
+    /// The operations fit, and need at most this much space.
     Fits(Demand),
     /// Its estimate does not fit, and may be far too high.
     NeedsTrial,
-    /// There may be room when what comes before it is applied.
+    /// It may fit once the submissions before it are applied.
     Later,
-    /// There may be room when what is on its way was applied, or the pool committed and evacuated.
+    /// It may fit after the in-flight entries are applied, or after a checkpoint and compaction.
     Waits,
-    /// There may be room when this was applied.
+    /// It may fit after this eviction is applied.
     Evicts(Arc<Submission>, Foreseen),
-    /// There is none for these of its operations.
+    /// These operations do not fit.
     Denied(Vec<u32>, Demand),
 }
 
 /// Why a batch may overshoot a memory limit by more than the margin.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// A trial will tell.
+    /// Speculative execution will decide.
     NeedsTrial,
-    /// Its transactions may ask for too much, and can have no trial.
+    /// Its transactions may need too much, and cannot be executed speculatively.
     IsFull,
 }
 
 impl Proposer {
-    /// Proposes nothing until the next entry on its way has been applied; if there is none, has the
-    /// pool committed and evacuated, and proposes nothing until that is over. One that does not lead
-    /// any more may wait in vain for what is on its way: whoever leads now is asked instead.
+    /// Pauses proposing until the next in-flight entry is applied or, if there is none, until a
+    /// checkpoint and compaction finish. A former leader's in-flight entries may never commit, so
+    /// it redirects the submissions instead.
     pub(super) fn wait_for_room(&mut self, replica: &Replica) {
         if !replica.is_alone() && !replica.leads() {
             return self.taken.drain(..).for_each(|submission| submission.end(Outcome::NotLeader));
@@ -64,7 +64,7 @@ impl Proposer {
         }
         replica.pace.pause();
         if replica.stopped.load(Ordering::Acquire) {
-            // The thread that stopped the replica may have looked through the queue before.
+            // The thread that stopped the replica may have drained the queue already.
             replica.pace.resume();
             let queued = std::mem::take(&mut *replica.queue.lock());
             return queued.iter().for_each(|submission| replica.refuse(submission));
@@ -72,12 +72,12 @@ impl Proposer {
         replica.pace.hurry();
     }
 
-    /// Deals with the batches that wait while the log has no segment to go on in: a commit
-    /// may free one; else another member takes it, or nobody.
+    /// Handles waiting batches when the log has no free segment. Waits for a checkpoint to free
+    /// one, or else transfers leadership or rejects them.
     pub(super) fn await_segment(&mut self, replica: &Replica, refusal: &LogError) {
         let usage = replica.read().store().usage();
         if replica.pace.has_begun() && self.room_wait.waits(&usage) {
-            // One commit lets go of the entries that the one before it has.
+            // A checkpoint releases the entries covered by the previous one.
             replica.pool_room.want(Demand::default());
             return self.wait_for_room(replica);
         }
@@ -91,7 +91,7 @@ impl Proposer {
         }
     }
 
-    /// A batch's demand, if there is so much room that it need not be weighed.
+    /// Fast path: admits a batch without a detailed check if there is ample space.
     pub(super) fn glance(
         &mut self,
         replica: &Replica,
@@ -110,9 +110,8 @@ impl Proposer {
         Some(Admission::Fits(demand))
     }
 
-    /// Whether to wait for what is `wanted` of the pool: until what is on its way was applied, which
-    /// mostly takes far less than it may, and then until the pool was committed and evacuated (once
-    /// more).
+    /// Returns whether to wait for the `wanted` pool space: first for in-flight entries, which
+    /// usually use far less than their estimate, then for another checkpoint and compaction.
     pub(super) fn is_worth_waiting(
         &mut self,
         replica: &Replica,
@@ -129,8 +128,8 @@ impl Proposer {
         waits
     }
 
-    /// Whether a batch's operations will find room in the pool, behind what is in flight and what the
-    /// same entry does before them; where it `is_full` of content, those of no transaction that adds any.
+    /// Checks whether a batch fits in the pool after the in-flight entries and the earlier batches
+    /// of its entry. If `is_full`, transactions that add data are denied.
     pub(super) fn weigh(
         &mut self,
         replica: &Replica,
@@ -143,7 +142,8 @@ impl Proposer {
             return Admission::Later;
         }
         if !replica.in_flight.lock().is_empty() {
-            // Entries on their way mostly take far less than they may, and may free more than they add.
+            // In-flight entries usually use far less than their estimate, and may free more than
+            // they add.
             return Admission::Waits;
         }
         let (store, stage) = (engine.store(), batch.demand_of_stage());
@@ -166,7 +166,7 @@ impl Proposer {
             return Admission::Fits(weighed.demand.and(stage));
         }
         if is_tried {
-            // Room is made for a trial, and not for the estimate.
+            // Free enough space for speculative execution, not for the estimate.
             weighed.wanted = Some(before);
         }
         let Some(wanted) = weighed.wanted else {
@@ -181,8 +181,8 @@ impl Proposer {
         }
     }
 
-    /// The batch that evicts keys for `short_bytes` that the pool lacks; None if no key would give room. Nothing may be
-    /// in flight.
+    /// Returns a batch that evicts keys to free `short_bytes`, or `None` if eviction would not
+    /// help. Nothing may be in flight.
     pub(super) fn evict_for_space(
         &mut self,
         replica: &Replica,
@@ -200,8 +200,8 @@ impl Proposer {
     }
 }
 
-/// Whether a batch stays within the margins of its memory limits, behind what is on its way and what its entry has
-/// `ahead` of it. `ahead_bytes` is what those operations may add.
+/// Checks whether a batch may exceed the margins of its memory limits, given the in-flight entries
+/// and the operations `ahead` of it in its entry, which may add `ahead_bytes`.
 pub(super) fn doubt(
     replica: &Replica,
     engine: &Engine,
@@ -212,7 +212,7 @@ pub(super) fn doubt(
     if !batch.has_transaction() && !engine.forecasts_commands() {
         return None;
     }
-    // The stage of a long transaction is dropped ahead of it.
+    // A large transaction's stage is dropped before it executes.
     let going_bytes = ahead.freed + batch.staged().map_or(0, |staged| staged.len_bytes);
     let (known, coming_bytes, demand_bytes) = (batch.estimate(), ahead_bytes, ahead.demand.bytes);
     let mut outlook = Outlook { known, coming_bytes, demand_bytes, going_bytes, evicts_behind };

@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
 
-/// For so long batches wait behind an entry that is not agreed on. Beyond that its leader may be cut off.
+/// Maximum time that batches accumulate behind an uncommitted entry. After that, the leader may be
+/// partitioned.
 const GATHER_MS: u64 = 100;
-/// So many batches are worth an entry, which is then ready when the followers are.
+/// Number of batches that justifies a new entry, which is then ready when the followers are.
 const GATHER_BATCHES: usize = 32;
 
 impl Replica {
-    /// Queues a batch; [`Submission::wait`] has it agreed on, applied and answered.
+    /// Queues a batch. [`Submission::wait`] drives it until it is committed, applied and answered.
     pub fn submit(&self, submission: &Arc<Submission>) {
         submission.start();
         self.submit_all(std::iter::once(Arc::clone(submission)));
@@ -26,29 +27,30 @@ impl Replica {
         }
     }
 
-    /// Proposes and applies what there is, unless another thread is at it.
+    /// Proposes and applies pending work, unless another thread is driving.
     pub fn drive(self: &Arc<Self>) {
         self.drive_until(|| false);
     }
 
-    /// The same, but new batches are left to the connections that wait for them. Under load a thread would never be
-    /// done otherwise, and its own clients would wait for as long as other threads have writes.
+    /// Like `drive`, but leaves new batches to their own connections. Otherwise a thread under load
+    /// would never finish, and its clients would starve while other threads keep writing.
     pub(crate) fn drive_briefly(self: &Arc<Self>) {
         self.drive_until(|| !self.executor.has_ready() && self.pass_on());
     }
 
-    /// Has the owners of the queued batches drive next; false if none of them waits.
+    /// Wakes the owners of the queued batches to drive next. Returns false if none is waiting.
     fn pass_on(&self) -> bool {
-        // All are woken: the thread of one may be busy, and the client of another gone.
+        // Wake all: an owner's thread may be busy, or its client gone.
         !self.holds_back() && self.queue.lock().iter().filter(|queued| queued.wake()).count() > 0
     }
 
-    /// Drives until nothing is left, or until somebody else `goes_on` after a round.
+    /// Drives until no work is left, or until `goes_on` reports after a round that another thread
+    /// takes over.
     fn drive_until(self: &Arc<Self>, goes_on: impl Fn() -> bool) {
         while self.has_work() {
             let Some(mut driver) = self.driver.try_lock() else { return };
             if self.executor.has_ready() && self.gathers() {
-                // The answer for which the queue waits may be there.
+                // The acknowledgement that the queue is waiting for may have arrived.
                 self.executor.run();
                 self.look();
             }
@@ -63,9 +65,9 @@ impl Replica {
         }
     }
 
-    /// The same for who waits for replies. A lone node leaves what openraft does once all are
-    /// given (taking note of what was applied) to the next who drives: it then does it for both
-    /// entries at once. The replica's own thread does it when nobody else comes.
+    /// Drives on behalf of a caller waiting for replies. A standalone node defers the bookkeeping
+    /// after the last reply to the next driver, which then does it for both entries. The driver
+    /// thread is the fallback.
     pub(crate) fn drive_for_replies(self: &Arc<Self>) {
         if !self.is_alone() {
             return self.drive_briefly();
@@ -87,16 +89,15 @@ impl Replica {
         self.executor.has_ready() || self.has_queued()
     }
 
-    /// Whether something waits to be proposed, and may be.
+    /// Returns whether there is work that can be proposed now.
     pub(super) fn has_queued(&self) -> bool {
         let is_long = self.has_long.load(Ordering::SeqCst);
         let has_more = self.waiters.has_news() || self.scripting.has_ended() || is_long;
         !self.holds_back() && (has_more || !self.queue.lock().is_empty())
     }
 
-    /// Whether nothing may be proposed for now: the pool is to be committed first, or what is on its
-    /// way to be applied, or an entry is applied aside, or what earlier leaders left is not all applied
-    /// yet, and proposing takes a look at what that changes.
+    /// Returns whether proposing is paused. It waits for a checkpoint, or for in-flight, offloaded
+    /// or inherited entries, whose effects it needs to see.
     pub(super) fn holds_back(&self) -> bool {
         let waits = self.pace.is_paused()
             || self.pool_room.is_promised() && (self.is_alone() || self.leads())
@@ -105,12 +106,12 @@ impl Replica {
             || self.scripting.is_running()
             || self.has_inherited()
             || self.gathers();
-        // Once it has stopped nobody ends a wait: what still comes is refused.
+        // After a stop nothing would end the wait, so let submissions through to be rejected.
         waits && !self.stopped.load(Ordering::Acquire)
     }
 
-    /// Whether an entry is on its way to the followers. They are sent one append at a time, so the batches that come
-    /// meanwhile have to wait anyway, and become one entry.
+    /// Returns whether to accumulate batches while an entry is being replicated. Followers get one
+    /// append at a time, so new batches must wait anyway and can share an entry.
     fn gathers(&self) -> bool {
         if self.is_alone() || !self.leads() {
             return false;
@@ -120,7 +121,8 @@ impl Replica {
             && self.queue.lock().len() < GATHER_BATCHES
     }
 
-    /// Whether somebody who waits is to be given what others have not acknowledged for long: the next entry does it.
+    /// Returns whether a blocked client is due to claim idle pending stream entries. The next log
+    /// entry does that.
     pub(crate) fn has_due_claims(&self) -> bool {
         !self.waiters.is_idle() && self.waiters.note_due(&self.read(), self.executor.wall_ms())
     }

@@ -1,4 +1,4 @@
-//! Fills one entry from the queue, behind the evictions that it needs.
+//! Builds one entry from the queue, preceded by the evictions it needs.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use crate::shard::room;
 struct MadeRoom {
     evicting: Option<Arc<Submission>>,
     foreseen: Foreseen,
-    /// More must go before there is room for the writes.
+    /// More evictions are needed before the writes fit.
     goes_alone: bool,
 }
 
 impl Proposer {
-    /// Takes submissions for one entry and gives it time and seed; returns it with the number of its
-    /// operations. One without submissions is none: all that there were have been answered here.
-    /// None when nothing can be proposed until the pool has room.
+    /// Builds one entry, with timestamp and seed, and returns it with its operation count. An entry
+    /// without submissions means that all were answered here. Returns `None` if proposing must wait
+    /// for pool space.
     pub(super) fn stamp(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
         // No estimate can see those indexes yet.
         self.awaits_indexes = self.awaits_indexes && !replica.in_flight.lock().is_empty();
@@ -44,8 +44,8 @@ impl Proposer {
             count += evicting.batch().write_count();
             submissions.push(evicting);
         }
-        // Held for all of them: whoever applies meanwhile would have it waited for once each. But not
-        // beyond one that must be weighed, which takes long.
+        // Hold the read lock across submissions, to avoid waiting for the applier once per
+        // submission. Release it after a detailed admission check, which is slow.
         let mut held = None;
         while !is_closed
             && bytes < ENTRY_BYTES
@@ -65,11 +65,11 @@ impl Proposer {
                 if submissions.is_empty() {
                     return self.rehearse(replica);
                 }
-                // The batches before them go first.
+                // Propose the earlier batches first.
                 break;
             }
             if let Some(guard) = batch.guard() {
-                // The entry that is applied now may have a batch locked and want the engine.
+                // The entry being applied may hold a batch lock while waiting for the engine.
                 drop(held.take());
                 if self.is_broken(replica, guard, &submissions) {
                     batch.abort();
@@ -98,7 +98,8 @@ impl Proposer {
             }
             if !replica.waiters.is_idle() {
                 let is_up_to_date = submissions.is_empty() && replica.in_flight.lock().is_empty();
-                // Behind staged operations nothing has a place: who waits is called when they were applied.
+                // Nothing may follow staged operations. Blocked clients are served after they are
+                // applied.
                 if batch.staged().is_none() {
                     replica.waiters.feed(engine, &mut batch, is_up_to_date);
                 }
@@ -156,7 +157,7 @@ impl Proposer {
             work += batch.work();
             wide |= batch.is_wide();
             self.awaits_indexes = batch.redefines();
-            // Followers look for the name of staged operations only at an entry's end.
+            // Followers look for a reference to staged operations only at the end of an entry.
             is_closed = batch.staged().is_some() || self.awaits_indexes;
             reads_long |=
                 batch.has_transaction() && batch.commands().iter().any(|spec| is_long_read(spec));
@@ -168,7 +169,7 @@ impl Proposer {
         let sum_bytes = bytes as u64 + u64::from(work) * room::SHORT_BYTES;
         let may_take_long = wide || reads_long || sum_bytes >= room::SLOW_BYTES;
         if !evicts || bytes == 0 {
-            // Under an evicting policy it is known better, unless none of the writes came along.
+            // Eviction has computed a better estimate, unless the entry has no writes.
             foreseen.need = content_bytes(bytes, work);
         }
         let (evicts_behind, empty) = (self.evicts_behind, InFlight::new(now_ms, seed, Vec::new()));
@@ -183,8 +184,8 @@ impl Proposer {
         Some((entry, count))
     }
 
-    /// Room for the next entry, where keys may be given up for it. None when that has to wait until
-    /// the pool has room for deleting them.
+    /// Plans evictions for the next entry, if eviction is allowed. Returns `None` if the deletes
+    /// themselves must wait for pool space.
     fn make_room(&mut self, replica: &Replica) -> Option<MadeRoom> {
         let rules = replica.eviction();
         let engine = replica.engine.read();
@@ -197,13 +198,13 @@ impl Proposer {
         let foreseen = Foreseen { need, ..Foreseen::default() };
         let nothing = MadeRoom { foreseen, ..MadeRoom::default() };
         if victims.is_empty() {
-            // The keys that are left cannot be read, or are on their way out.
+            // The remaining keys are unreadable or already being evicted.
             self.evicts_behind &= short == 0;
             return Some(nothing);
         }
         let in_flight = replica.in_flight_demand();
-        // The last room is what evacuation begins with: without it much would stay dead, and writers
-        // would wait for some keys to go at a time.
+        // Leave the last free space for compaction. Without it much space would stay dead, and
+        // writers would wait for a few evictions at a time.
         let evicted = match eviction::evict(&engine, victims, in_flight, Spare::AChange) {
             Err(wanted) if self.is_worth_waiting(replica, &engine, wanted) => return None,
             Err(_) => {
@@ -215,17 +216,17 @@ impl Proposer {
             }
             evicted => evicted,
         };
-        // The writes are weighed like all others where none can go.
+        // If nothing can be evicted, the writes go through normal admission.
         let Ok((evicting, mut foreseen)) = evicted else { return Some(nothing) };
         self.room_wait.renew();
         self.reserve.note_evicted(for_reserve_bytes.min(foreseen.freed));
-        // The writes come when the rest is gone too.
+        // The writes wait for the remaining evictions.
         let goes_alone = foreseen.freed < short;
         foreseen.need = if goes_alone { 0 } else { need };
         Some(MadeRoom { evicting: Some(evicting), foreseen, goes_alone })
     }
 
-    /// The keys that must go for the next entry, as `stamp` will take it.
+    /// Chooses the keys to evict for the entry that `stamp` will build.
     fn choose_victims(&mut self, replica: &Replica, engine: &Engine, rules: Eviction) -> Wanted {
         let draw = (self.now_ms, self.seeds.next_seed());
         let (mut bytes, mut work) = (0, 0);
@@ -250,8 +251,8 @@ impl Proposer {
         wanted
     }
 
-    /// Whether what a transaction watched was changed, or may be by what is on its way before it. Of
-    /// what other leaders did, or left to be applied, nothing is known here.
+    /// Returns whether a transaction's watched keys were modified, or may be by earlier pending
+    /// writes. Also true after a term change, since other leaders' writes are not tracked.
     pub(super) fn is_broken(
         &self,
         replica: &Replica,

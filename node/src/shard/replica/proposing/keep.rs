@@ -1,9 +1,10 @@
-//! A lone node keeps what scripts wrote on trial, if its log lies in memory. The writes are then done once.
+//! A standalone node whose log is in memory keeps the speculative writes of scripts, so they
+//! execute only once.
 //!
-//! The engine stays locked from the first script until the entry is in the log, so nobody sees a write that a crash
-//! could take away. The entry is an ordinary one, and a replay applies it like any other.
+//! The engine stays locked from the first script until the entry is logged, so no client sees a
+//! write that a crash could lose. The entry is an ordinary one and replays like any other.
 //!
-//! This path saves 30 % of the processor time of a short script (ARCHITECTURE.md, "Special paths").
+//! This path saves 30% of the CPU time of a short script (ARCHITECTURE.md, "Special paths").
 
 use cairn_engine::{Applying, Engine};
 use parking_lot::RwLockWriteGuard;
@@ -14,14 +15,15 @@ use crate::shard::replica::applying::{Run, Source, begin_entry};
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::room::RECORD_BYTES;
 
-/// Puts the entry of a trial into the log, if the trial can be kept then. Else nothing has happened.
+/// Logs the entry if its speculative writes can be kept. Otherwise has no effect.
 pub(super) fn log_to_keep(
     replica: &Replica,
     engine: &Engine,
     entry: &mut InFlight,
 ) -> Option<Applying> {
     let alone = replica.alone.get().filter(|alone| alone.agrees_at_once())?;
-    // From the switch on a trial and a replay follow the same rules, whatever version the entry names.
+    // After the switch to engine version 4, speculation and replay follow the same rules regardless
+    // of the entry's version.
     let may_keep = engine.may_keep_trial() && engine.store().has_fourth_engine();
     if !may_keep || !replica.waiters.is_idle() || replica.is_medium_full() {
         return None;
@@ -39,7 +41,8 @@ pub(super) fn log_to_keep(
     begin_entry(replica, id, &entry.header(count)).ok()
 }
 
-/// Has the trial count as that entry, and answers it. `dead_bytes` had died in the epoch before the trial.
+/// Adopts the speculative writes as the entry's result and replies. `dead_bytes` is the epoch's
+/// dead byte count before the speculation.
 pub(super) fn keep(
     replica: &Replica,
     mut engine: RwLockWriteGuard<'_, Engine>,
@@ -51,6 +54,6 @@ pub(super) fn keep(
     engine.keep_trial();
     entry.submissions.iter().for_each(|submission| submission.batch().note_kept());
     let mut run = Run { dead_before: Some(dead_bytes), ..Run::new(applying, Source::own(entry)) };
-    // An error has halted the replica, and has been told to all.
+    // On error the replica has halted and all submissions have been notified.
     let _ = run.apply_or_go_back(replica, engine);
 }

@@ -1,6 +1,6 @@
-//! An entry that is too long for one record of the log: what a script writes may come to much. The leader proposes it
-//! in pieces that are staged, one behind the other, and then the entry that names them. Nothing else is proposed in
-//! between, for the script was executed on the data as they are before it.
+//! Proposes an entry too large for one log record, as a script's writes can be. The leader stages
+//! it in consecutive chunks, then proposes an entry that references them. Nothing else is proposed
+//! in between, because the script ran against the preceding state.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,22 +16,23 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 use crate::shard::room::{PIECE_BYTES, RECORD_BYTES};
 
-/// Pieces that are on their way together.
+/// Maximum number of chunks in flight.
 const PIECES: usize = 16;
-/// Bytes of operations that are weighed under one hold of the lock.
+/// Bytes of operations estimated per lock hold.
 const RUN_BYTES: usize = 32 << 10;
 
-/// An entry some of whose pieces have been proposed.
+/// A large entry whose chunks are being proposed.
 #[derive(Debug)]
 pub(super) struct LongEntry {
     entry: InFlight,
     count: u32,
     id: u64,
-    /// Bytes of the last batch's operations that have gone ahead.
+    /// Bytes of the last batch's operations proposed so far.
     sent_bytes: usize,
 }
 
-/// Drops the stage of operations that the next submission of the entry holds: they find its room free.
+/// Returns a submission that drops the stage of the next submission's operations, so they can reuse
+/// its space.
 pub(super) fn dropping(staged: Staged) -> Arc<Submission> {
     let submission = Submission::new();
     let spec = CommandId::InternalDropStages.spec();
@@ -40,14 +41,14 @@ pub(super) fn dropping(staged: Staged) -> Arc<Submission> {
 }
 
 impl Proposer {
-    /// Has an entry agreed on, in pieces where it is too long for one record.
+    /// Proposes an entry, in chunks if it is too large for one record.
     pub(super) fn send(&mut self, replica: &Arc<Replica>, entry: InFlight, count: u32) {
         let entry = InFlight { evicts_behind: self.evicts_behind, ..entry };
         let is_long = entry.submissions.last().is_some_and(|last| {
             let batch = last.batch();
             batch.is_rehearsed() && batch.staged().is_none() && batch.write_bytes() > RECORD_BYTES
         });
-        // Until all members know such entries, no script may write so much.
+        // Scripts cannot write this much until all members support such entries.
         if !is_long || !replica.takes_version(LONG_OPERATIONS) {
             return propose(replica, entry, count);
         }
@@ -56,7 +57,8 @@ impl Proposer {
         replica.has_long.store(true, Ordering::SeqCst);
     }
 
-    /// Goes on with the pieces of a long entry, if there is one. False when the rest of them has to wait.
+    /// Proposes more chunks of the pending large entry, if any. Returns false if the rest must
+    /// wait.
     pub(super) fn go_on_with_long(&mut self, replica: &Arc<Replica>) -> bool {
         while let Some(mut long) = self.long.take() {
             if replica.stop_reason().is_some() || replica.log.refusal().is_some() {
@@ -86,7 +88,7 @@ impl Proposer {
             self.long = Some(long);
             propose(replica, InFlight { engine_version: LONG_OPERATIONS, ..staging }, 1);
             if replica.in_flight.lock().len() >= PIECES {
-                // Until one of them has been applied.
+                // Pause until one of them is applied.
                 replica.pool_room.set_promised(true);
                 return false;
             }
@@ -99,16 +101,16 @@ impl Proposer {
 }
 
 impl Replica {
-    /// The same for a batch that is about to be submitted, where it holds nobody up.
+    /// Estimates a large batch on a worker thread before it is submitted.
     pub(crate) async fn weigh_ahead(self: &Arc<Self>, submission: &Arc<Submission>) {
         let (replica, submission) = (Arc::clone(self), Arc::clone(submission));
-        // Without it the batch is weighed as any other.
+        // If this fails, the batch is estimated the usual way.
         self.executor.aside(move || weigh_long(&replica, &mut submission.batch())).await;
     }
 }
 
-/// Finds out what a long batch may take, a run of its operations at a time: in one go it would hold up whoever
-/// writes, and the heartbeats.
+/// Estimates a large batch's space demand in slices. A single lock hold would stall writers and
+/// heartbeats.
 fn weigh_long(replica: &Replica, batch: &mut Batch) {
     let whole = batch.writes();
     let is_transaction = |op: &OpRef<'_>| op.command == CommandId::InternalExec;

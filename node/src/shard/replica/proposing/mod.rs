@@ -1,4 +1,4 @@
-//! Makes entries of the batches that are submitted, and gives them to Raft.
+//! Builds log entries from submitted batches and proposes them to Raft.
 
 mod admission;
 mod driving;
@@ -30,39 +30,42 @@ use crate::shard::replica::in_flight::{InFlight, LongValues};
 use crate::shard::room;
 use crate::shard::room::RoomWait;
 
-/// Bytes of operations after which an entry takes no further submission.
+/// An entry accepts no more submissions once its operations reach this size.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Operations after which it takes none, so that an epoch ends about when it should.
+/// The same limit in operations, so that epochs end close to their target size.
 const ENTRY_OPS: u32 = 1024;
 
-/// The bytes that operations of so many encoded bytes may add to the content, by and large.
+/// Roughly estimates how much live data `ops` operations of `bytes` encoded bytes may add.
 fn content_bytes(bytes: usize, ops: u32) -> u64 {
     2 * (bytes as u64 + u64::from(ops) * room::SHORT_BYTES)
 }
 
-/// The state of proposing. Its lock is the driver's lock.
+/// Proposal state. Its mutex is the driver lock.
 #[derive(Debug)]
 pub(super) struct Proposer {
-    /// The time of the entry that is made, or was last.
+    /// Timestamp of the entry being built, or of the last one.
     now_ms: u64,
-    /// Since when the shard's clock is ahead, while some member may not know how to set it back.
+    /// Since when the shard's clock has been ahead, while some member may not support setting it
+    /// back.
     ahead_since: Option<Instant>,
-    /// From when on to ask (again) whether all members have the newest engine; None after the switch to it.
+    /// When to next check whether all members support the newest engine version. `None` after the
+    /// switch.
     upgrade_due: Option<Instant>,
     seeds: Seeds,
     /// Batches that were taken from the queue and have no entry yet.
     taken: VecDeque<Arc<Submission>>,
-    /// With what finds no room in the pool.
+    /// Tracks the wait for pool space.
     room_wait: RoomWait,
-    /// The room that is left free for the next snapshot under an evicting policy.
+    /// Space kept free for the next snapshot under an eviction policy.
     reserve: Reserve,
-    /// Keys are evicted behind the entry that is made. Its trial goes by the same rule.
+    /// Keys are evicted after the entry being built. Its speculative execution follows the same
+    /// rule.
     evicts_behind: bool,
-    /// How often keys were evicted for the script that comes next.
+    /// Eviction rounds so far for the next script.
     script_evictions: u32,
-    /// An entry that is too long for one record, and goes ahead of all others.
+    /// An entry too large for one log record. It is proposed before any other.
     long: Option<LongEntry>,
-    /// Until then no batch has a trial to see whether it needs an entry.
+    /// Until this time, no batch is executed speculatively to check whether it needs an entry.
     polls_from: Instant,
     /// An entry in flight changes which indexes cover a database.
     awaits_indexes: bool,
@@ -86,7 +89,7 @@ impl Proposer {
         }
     }
 
-    /// Makes entries of all that is queued and gives them to openraft.
+    /// Builds and proposes entries for all queued submissions.
     fn propose_queued(&mut self, replica: &Arc<Replica>) {
         if replica.holds_back() {
             return;
@@ -96,7 +99,7 @@ impl Proposer {
         }
         if replica.scripting.has_ended() {
             self.propose_script(replica);
-            // If it has to wait, it comes first.
+            // If the script must wait, it stays at the head of the queue.
             self.give_back(replica);
             if !self.go_on_with_long(replica) {
                 return;
@@ -104,7 +107,7 @@ impl Proposer {
         }
         std::mem::swap(&mut self.taken, &mut *replica.queue.lock());
         if replica.waiters.has_news() {
-            // Before anybody else takes what came for those who wait.
+            // Serve blocked clients before other writes can take their data.
             let now_ms = replica.executor.wall_ms();
             let follow_up = replica.waiters.follow_up(&replica.engine.read(), now_ms);
             follow_up.into_iter().for_each(|first| self.taken.push_front(first));
@@ -132,13 +135,13 @@ impl Proposer {
                 return self.give_back(replica);
             }
             if replica.log.is_short() {
-                // How much is left of it shows once this entry is appended.
+                // The remaining log space is known only after this entry is appended.
                 return self.give_back(replica);
             }
         }
     }
 
-    /// Puts what was taken from the queue back, in front.
+    /// Returns the dequeued submissions to the front of the queue.
     fn give_back(&mut self, replica: &Replica) {
         let mut queue = replica.queue.lock();
         while let Some(submission) = self.taken.pop_back() {
@@ -147,11 +150,11 @@ impl Proposer {
     }
 }
 
-/// Has an entry agreed on.
+/// Proposes an entry.
 fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     entry.staged = entry.submissions.last().and_then(|last| last.batch().staged());
     if let Some(staged) = entry.staged {
-        // One operation stands for those of the last submission, and one before it drops their stage.
+        // One operation replaces those of the last submission, and one before it drops their stage.
         let last = entry.submissions.len() - 1;
         count = count + 2 - entry.submissions[last].batch().write_count();
         entry.submissions.insert(last, long_entry::dropping(staged));
@@ -169,7 +172,7 @@ fn propose(replica: &Arc<Replica>, mut entry: InFlight, mut count: u32) {
     }
 }
 
-/// The bytes of an entry of `count` operations. They ask for the best engine that all members have.
+/// Encodes an entry of `count` operations, using the best engine version that all members support.
 fn payload_of(replica: &Replica, entry: &mut InFlight, count: u32) -> Summed {
     let (mut bytes, mut better_with) = (0, 0);
     for submission in &entry.submissions {

@@ -1,10 +1,10 @@
-//! A lone node in memory stages the pieces of a long argument straight from its connection's buffer. Each is copied
-//! twice then: into the log, and into the pool.
+//! A standalone in-memory node stages the chunks of a large argument directly from the connection's
+//! buffer. Each chunk is copied only twice: to the log and to the pool.
 //!
-//! The entry is an ordinary one, and a replay applies it like any other. A piece that would have to wait for anything,
-//! or to have keys evicted, goes the ordinary way.
+//! The entry is an ordinary one and replays like any other. A chunk that would have to wait or
+//! evict keys takes the normal path.
 //!
-//! This path saves 7 % of the processor time of a SET of 4 MB (ARCHITECTURE.md, "Special paths").
+//! This path saves 7% of the CPU time of a 4 MB SET (ARCHITECTURE.md, "Special paths").
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use crate::shard::replica::applying::{Run, Source, begin_entry};
 use crate::shard::room;
 
 impl Replica {
-    /// Has a piece logged and applied, and writes the reply. False when nothing has happened.
+    /// Logs and applies a chunk, and writes the reply. Returns false if it did nothing.
     pub(crate) fn stage_at_once(self: &Arc<Self>, piece: Piece<'_>, w: &mut Writer<'_>) -> bool {
         let Some(mut driver) = self.driver.try_lock() else { return false };
         let is_done = driver.log_and_apply(self, piece, w).is_some();
         drop(driver);
-        // Others may have found the driver's lock taken meanwhile.
+        // Other threads may have failed to take the driver lock meanwhile.
         self.drive_for_replies();
         is_done
     }
@@ -45,7 +45,7 @@ impl Proposer {
         if is_busy || has_failed || !has_room_for(replica, piece) {
             return None;
         }
-        // A piece has no use for the time, so its entry leaves the shard's clock where it is.
+        // A chunk does not need the time, so its entry does not advance the shard's clock.
         let (now_ms, seed) = (replica.read().store().clock_ms(), self.seeds.next_seed());
         let header = EntryHeader {
             engine_version: ENGINE_VERSION_USUAL,
@@ -73,12 +73,12 @@ impl Proposer {
     }
 }
 
-/// Whether the limit and the pool have plenty of room for it, so that no key has to go.
+/// Returns whether the chunk fits easily within the limit and the pool, without eviction.
 fn has_room_for(replica: &Replica, piece: Piece<'_>) -> bool {
     let (evicts, engine) = (replica.eviction().is_on(), replica.read());
     let need = content_bytes(piece.bytes.len(), 1);
     let most = demand_at_most(0, 1).and(Demand::of_any_size(need));
-    // A cache keeps room free for its next snapshot.
+    // A cache reserves space for its next snapshot.
     let keeps_reserve = evicts && engine.store().newest_snapshot() != Epoch(0);
     !keeps_reserve
         && !replica.is_medium_full()

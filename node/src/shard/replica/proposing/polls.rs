@@ -1,7 +1,7 @@
-//! Answers writes that change nothing without a log entry, so that workers which poll an idle queue cause no I/O.
+//! Answers no-op writes without a log entry, so that workers polling an idle queue cause no I/O.
 //!
-//! The batch is executed on trial while nothing is in flight, and the trial is taken back. If nothing has changed it was
-//! a read, and the lease makes it linearizable like any other. In every other case the batch is proposed as usual.
+//! The batch is executed speculatively while nothing is in flight, then rolled back. If it changed
+//! nothing it was a read, and the lease makes it linearizable. Otherwise it is proposed as usual.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,23 +13,25 @@ use super::trials::answer_at_once;
 use crate::shard::batch::{Batch, Submission};
 use crate::shard::replica::Replica;
 
-/// After a trial in vain there is none for so many times its duration, within these bounds. Writes that do change
-/// something are thus rarely executed twice.
+/// After a failed speculation, back off for this multiple of its duration, within these bounds.
+/// Real writes are thus rarely executed twice.
 const BACKOFF_FACTOR: u32 = 32;
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 impl Proposer {
-    /// Whether a batch that would begin an entry is worth a trial.
+    /// Returns whether the first batch of an entry is worth executing speculatively.
     #[inline]
     pub(super) fn may_skip_log(&self, replica: &Replica, batch: &Batch) -> bool {
-        // The client's node has looked already, so the first attempt of a blocking command rarely finds anything.
+        // The client's node has already checked, so a blocking command's first attempt rarely finds
+        // data.
         let is_likely = batch.first_attempt().is_some()
             || batch.may_be_polls() && replica.executor.now() >= self.polls_from;
         is_likely && replica.in_flight.lock().is_empty() && replica.pace.has_begun()
     }
 
-    /// Finishes such a submission if it changes nothing. Otherwise it stays as it was, and false is returned.
+    /// Completes the submission if it changes nothing. Otherwise leaves it untouched and returns
+    /// false.
     pub(super) fn skip_log(&mut self, replica: &Replica, submission: &Arc<Submission>) -> bool {
         let Some(lease) = replica.lease() else { return false };
         let (start, term) = (replica.executor.now(), replica.term());

@@ -1,4 +1,5 @@
-//! Entries that a leader proposes ahead of others: one that sets the clock back, and the switch to a newer engine.
+//! Internal entries that a leader proposes ahead of others: clock resets and engine version
+//! switches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +17,16 @@ use crate::shard::batch::Submission;
 use crate::shard::replica::Replica;
 use crate::shard::replica::in_flight::InFlight;
 
-/// By how much the shard's clock may be ahead of what the members' clocks say: by less it waits for
-/// them. Two leaders' may differ by that ([`crate::raft::clock_sync`]).
+/// How far the shard's clock may be ahead of the wall clock before it is set back. Below this it
+/// waits for the wall clock. Two leaders' clocks may differ by this much
+/// ([`crate::raft::clock_sync`]).
 const AHEAD_MS: u64 = 2000;
-/// For so long a member that has not said yet what it knows is waited for before the clock is set back.
+/// How long to wait for a member to announce its features before setting the clock back.
 pub(crate) const UNHEARD: Duration = Duration::from_secs(60);
 
-/// How often it is asked whether every member has the newest engine, until all do.
+/// Interval for checking whether all members support the newest engine version.
 pub(crate) const ASKED: Duration = Duration::from_millis(100);
-/// For so long a switch that was proposed is waited for before it is proposed again.
+/// Delay before a version switch is proposed again.
 const SWITCHED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether a shard's clock is to be set back.
@@ -33,9 +35,9 @@ fn is_far_ahead(clock_ms: u64, wall_ms: u64) -> bool {
 }
 
 impl Proposer {
-    /// The time of the next entry: this machine's, but none before that of the entry ahead of it. One
-    /// that is far ahead, for a clock was and has been set right, is set back first, by an entry of
-    /// its own.
+    /// Returns the next entry's timestamp: the wall clock, but not earlier than the previous entry.
+    /// If the shard's clock is far ahead after a clock correction, first proposes an entry that
+    /// sets it back.
     pub(super) fn next_ms(&mut self, replica: &Arc<Replica>) -> u64 {
         let wall_ms = replica.executor.wall_ms();
         let before_ms = replica.in_flight.lock().back().map(|entry| entry.now_ms);
@@ -58,19 +60,21 @@ impl Proposer {
         wall_ms
     }
 
-    /// Whether every member could apply an entry that sets the clock back: an older build would stop.
-    /// One of which nothing was heard for long does not keep time standing still for all.
+    /// Returns whether all members can apply a clock reset, on which an older build would halt. A
+    /// long-silent member is ignored so that it cannot freeze the shard's clock.
     fn may_set_clock(&mut self, replica: &Replica) -> bool {
         let now = replica.executor.now();
         let since = *self.ahead_since.get_or_insert(now);
         replica.others_know(ENGINE_2, || now - since >= UNHEARD)
     }
 
-    /// Logs the switch to the newest rules that every member knows: a member that does not would stop there.
+    /// Proposes a switch to the newest engine version that all members support. An older member
+    /// would halt on it.
     pub(super) fn upgrade(&mut self, replica: &Arc<Replica>) {
         let Some(due) = self.upgrade_due else { return };
         let now = replica.executor.now();
-        // A new shard takes the commands of an upgraded cluster at once, so its switch must come first.
+        // A new shard accepts an upgraded cluster's commands immediately, so its switch must come
+        // first.
         let is_overdue = || {
             replica.cluster_version() > replica.engine_version()
                 && replica.leads()
@@ -86,9 +90,9 @@ impl Proposer {
         }
         let all_have =
             |version, feature| match replica.shard == ShardId::FIRST || replica.is_alone() {
-                // A member that was never heard of is waited for: it may be of an older build.
+                // Wait for members that have never been heard from: they may run an older build.
                 true => replica.others_know(feature, || false),
-                // The group's own members prove nothing: any node of the cluster may join it.
+                // Checking the group's members is not enough: any cluster node may join it.
                 false => replica.cluster_version() >= version,
             };
         let (command, encode): (_, fn(&mut Vec<u8>)) = if all_have(FIFTH_ENGINE, ENGINE_5) {
@@ -105,7 +109,7 @@ impl Proposer {
         self.propose_newer(replica, command, encode);
     }
 
-    /// Proposes an operation that builds of engine version 1 do not know, in an entry of its own.
+    /// Proposes an operation unknown to engine version 1, in its own entry.
     fn propose_newer(
         &mut self,
         replica: &Arc<Replica>,
@@ -123,8 +127,9 @@ impl Proposer {
 }
 
 impl Replica {
-    /// The same for a leader that nobody writes to. What the members have said is forgotten at the next start, and
-    /// one of them may be down then. A lone node has nobody to hear, and waits for its first write.
+    /// Proposes the version switch on an idle leader. The members' features are forgotten on
+    /// restart, when one of them may be down. A standalone node has no peers, so it waits for its
+    /// first write.
     pub(crate) fn upgrade_unasked(self: &Arc<Self>) {
         if self.engine_version() >= ENGINE_VERSION || !self.leads() {
             return;
@@ -135,7 +140,8 @@ impl Replica {
         }
     }
 
-    /// Whether the next entry sets the shard's clock back, if every member can.
+    /// Returns whether the next entry will set the shard's clock back, provided all members support
+    /// that.
     pub(crate) fn is_clock_ahead(&self) -> bool {
         is_far_ahead(self.read().store().clock_ms(), self.executor.wall_ms())
     }

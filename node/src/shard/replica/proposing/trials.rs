@@ -1,8 +1,8 @@
-//! Scripts, before they are proposed: the leader executes them on trial, and what they wrote is what the group agrees
-//! on (`cairn_engine::Rehearsal`).
+//! The leader executes scripts speculatively and proposes their writes (`cairn_engine::Rehearsal`).
 //!
-//! A trial begins at what is applied, so scripts wait until nothing is in flight. All that wait then are rehearsed one
-//! after the other in one trial, and become one entry. The trial is taken back, unless it is [kept](super::keep).
+//! Speculation starts from the applied state, so scripts wait until nothing is in flight. All
+//! waiting scripts then run in sequence in one speculation and form one entry. The speculation is
+//! rolled back unless it is [kept](super::keep).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::iter;
@@ -27,29 +27,29 @@ use crate::shard::replica::scripting::short::{Held, Stopped};
 use crate::shard::replica::scripting::{HOLD, Taken, lacks_room, why_not};
 use crate::shard::write_guard::WriteGuard;
 
-/// How often keys are evicted for the scripts at the head of the queue before they are told that memory
-/// is full.
+/// Eviction rounds for the scripts at the head of the queue before they get an OOM error.
 const EVICTIONS: u32 = 8;
 
-/// The bytes evicted for them first, beyond what they have added on trial; each time it is twice as much.
+/// Bytes evicted in the first round, on top of their speculative growth. Doubles each round.
 const SCRIPT_BYTES: u64 = 64 << 10;
 
-/// A trial that finds no room after so many bytes lacks more than a commit gives.
+/// A speculation that runs out of space after this many bytes needs more than a checkpoint frees.
 const LARGE_BYTES: u64 = 1 << 20;
 
-/// The outcome of the scripts that were rehearsed together.
+/// The outcome of the scripts of one speculation.
 struct TriedOut {
-    /// Those that came to their end.
+    /// The submissions that ran to completion.
     submissions: Vec<Arc<Submission>>,
     /// Why the next one did not.
     stopped: Option<Stopped>,
-    /// The failure that stopped it, if that is no reason to try again.
+    /// The error that stopped it, if any.
     fatal: Option<Fatal>,
 }
 
 impl Proposer {
-    /// Executes the scripts that wait, and makes an entry of what they wrote. One without submissions is
-    /// none. None when they have to wait for what is on its way, or for room.
+    /// Executes the waiting scripts and builds an entry from their writes. An entry without
+    /// submissions is not proposed. Returns `None` if the scripts must wait for in-flight entries
+    /// or for space.
     pub(super) fn rehearse(&mut self, replica: &Replica) -> Option<(InFlight, u32)> {
         if !replica.in_flight.lock().is_empty() || !replica.is_alone() && !replica.leads() {
             return None;
@@ -63,7 +63,7 @@ impl Proposer {
         let (before, is_in_place) = (Taken::of(&engine), engine.store().is_on_trial_in_place());
         let TriedOut { submissions, stopped, fatal } = self.try_out(replica, &mut engine, at);
         let mut tried = InFlight { evicts_behind: self.evicts_behind, ..entry(submissions) };
-        // A script that was cut off has left some of its writes in the trial.
+        // An interrupted script has left partial writes in the speculation.
         let is_whole = stopped.is_none() && fatal.is_none();
         if is_whole && let Some(applying) = log_to_keep(replica, &engine, &mut tried) {
             self.script_evictions = 0;
@@ -78,7 +78,7 @@ impl Proposer {
         let submissions = tried.submissions;
         if submissions.is_empty() {
             let is_short = stopped.is_none() && fatal.as_ref().is_some_and(lacks_room);
-            // A branch uses again what it frees, so it may find room after all.
+            // A branch reuses the space it frees, so the script may fit there.
             let stopped = if is_short && is_in_place { Some(Stopped::Late) } else { stopped };
             return match (stopped, fatal) {
                 (Some(Stopped::Late), _) => {
@@ -106,7 +106,8 @@ impl Proposer {
         Some(self.conclude(replica, engine, submissions, at, taken))
     }
 
-    /// Takes the first batch, which needs a long trial. A tenant's lets all others go ahead once.
+    /// Takes the first batch, which needs a long run. A tenant's batch first yields once to all
+    /// others.
     fn take_late(&mut self) -> Option<Arc<Submission>> {
         let tenant = self.taken.front()?.batch().note_late();
         match tenant {
@@ -116,8 +117,8 @@ impl Proposer {
         None
     }
 
-    /// Makes an entry of what was rehearsed, while nothing has changed since. What wrote nothing needs
-    /// none, if this node still leads.
+    /// Builds an entry from a dry run. The data must not have changed since. Scripts that wrote
+    /// nothing need no entry if this node still holds its lease.
     fn conclude(
         &mut self,
         replica: &Replica,
@@ -142,12 +143,12 @@ impl Proposer {
             submissions.iter().for_each(|submission| submission.finish());
             return (entry(Vec::new()), 0);
         }
-        // An entry with nothing in it proves as well that nobody else leads.
+        // Committing an empty entry also confirms leadership.
         submissions.iter().for_each(|submission| submission.batch().unanswer());
         (entry(submissions), 0)
     }
 
-    /// Executes scripts one after the other, in a trial that the caller ends.
+    /// Executes scripts in sequence, within a speculation that the caller ends.
     fn try_out(&mut self, replica: &Replica, engine: &mut Engine, at: At) -> TriedOut {
         let mut scripts = replica.scripting.scripts(replica, engine);
         let (mut submissions, mut plain) = (Vec::new(), Vec::new());
@@ -179,7 +180,8 @@ impl Proposer {
                 self.taken.push_front(submission);
                 break;
             }
-            // Later scripts would not see the forks that a trial leaves out, and staged operations end their entry.
+            // Later scripts would not see the forks that speculation skips, and staged operations
+            // end their entry.
             let is_last = (!batch.has_scripts() && batch.has_forks()) | batch.staged().is_some();
             batch.fetch_keys(held.engine);
             let at = At { seed: at.seed.wrapping_add(written), ..at };
@@ -216,16 +218,16 @@ impl Proposer {
             if is_last {
                 break;
             }
-            // A batch that is cut off is executed again, so each one that begins has all of the time.
+            // An interrupted batch must run again, so each batch gets the full time budget.
             held.until = replica.executor.now() + HOLD;
         }
         let stopped = held.stopped;
-        // They come next, in the order in which they came.
+        // Batches without scripts go next, in arrival order.
         plain.into_iter().rev().for_each(|submission| self.taken.push_front(submission));
         TriedOut { submissions, stopped, fatal }
     }
 
-    /// Puts back what was rehearsed behind something that is not proposed.
+    /// Discards the dry runs of submissions that will not be proposed, and requeues them.
     pub(super) fn rehearse_again(
         &mut self,
         replica: &Replica,
@@ -238,7 +240,7 @@ impl Proposer {
         replica.scripting.forget();
     }
 
-    /// Proposes what a script came to that took long.
+    /// Proposes the result of a long-running script.
     pub(super) fn propose_script(&mut self, replica: &Arc<Replica>) {
         let Some(ended) = replica.scripting.take_ended() else { return };
         let tenant = ended.submission.batch().tenant();
@@ -276,7 +278,7 @@ impl Proposer {
         }
     }
 
-    /// Has a script executed again, when there is the room that it has lacked.
+    /// Requeues a script to run again once the space it lacked is available.
     fn run_again(&mut self, replica: &Arc<Replica>, script: Arc<Submission>, how: &How) {
         self.taken.push_front(script);
         let evicting = match *how {
@@ -293,13 +295,13 @@ impl Proposer {
         }
     }
 
-    /// Whether keys may be evicted (once more) for the script that comes next.
+    /// Returns whether another eviction round is allowed for the next script.
     fn may_evict_for_script(&self, replica: &Replica) -> bool {
         replica.eviction().is_on() && self.script_evictions < EVICTIONS
     }
 
-    /// Has keys evicted for a script that found memory full, more each time; once that has not helped for
-    /// long, or none are left, the script is told. Its batch has added `grown_bytes` on trial.
+    /// Evicts keys for a script that hit the memory limit, more in each round. When rounds or keys
+    /// run out, the script gets the error. Its batch added `grown_bytes` speculatively.
     fn evict_for_script(
         &mut self,
         replica: &Replica,
@@ -314,7 +316,7 @@ impl Proposer {
             let reserve = &mut self.reserve;
             let wanted =
                 eviction::choose(engine, rules, reserve, draw, iter::once(need), iter::empty());
-            // There may be room for so much, and the script wanted more.
+            // This much may already be free while the script needs more.
             if !wanted.victims.is_empty() || self.script_evictions >= EVICTIONS {
                 break wanted;
             }
@@ -323,7 +325,7 @@ impl Proposer {
             true => None,
             false => {
                 match eviction::evict(engine, wanted.victims, Demand::default(), Spare::Snapshots) {
-                    // The room of earlier victims is free again after a commit.
+                    // A checkpoint frees the space of earlier victims.
                     Err(short) if self.is_worth_waiting(replica, engine, short) => {
                         self.script_evictions -= 1;
                         return None;
@@ -342,9 +344,10 @@ impl Proposer {
         Some((InFlight { foreseen, ..InFlight::new(now_ms, seed, vec![evicting]) }, count))
     }
 
-    /// The first batch that waits has filled the pool on trial. If it has taken much, the pool may grow for its next
-    /// trial: no key must go for a write that is refused in the end. Else it waits for a commit (None), and then has
-    /// keys evicted. At last the step is refused that found no room.
+    /// Handles a first batch that filled the pool during speculation. If it used a lot, the pool
+    /// may grow for its next run, so that no key is evicted for a write that is finally rejected.
+    /// Otherwise it waits for a checkpoint (`None`), then evicts keys. As a last resort, the step
+    /// that ran out of space is rejected.
     fn find_room_for_trial(
         &mut self,
         replica: &Replica,
@@ -358,12 +361,12 @@ impl Proposer {
         let is_large = taken.pool_bytes > LARGE_BYTES && store.free_bytes() > 4 * LARGE_BYTES;
         if !may_exceed && is_admitted && is_large && replica.pace.has_begun() {
             first.batch().allow_excess();
-            // The blocks that have died come back first.
+            // Reclaim dead blocks first.
             replica.pool_room.want(Demand::default());
             return None;
         }
         if !may_exceed || taken.pool_bytes < store.usage().capacity_bytes / 2 {
-            // Nobody knows how much more it takes. Each further trial gets half as much again.
+            // The remaining demand is unknown. Each retry gets 50% more.
             let more_bytes = taken.pool_bytes / 2 + SCRIPT_BYTES;
             if self.is_worth_waiting(
                 replica,
@@ -380,7 +383,7 @@ impl Proposer {
         }
         let is_new = first.batch().refuse_last_step(engine.no_room());
         if !is_new {
-            // Not even its refusal finds room.
+            // The batch does not fit even with that step rejected.
             self.taken.pop_front();
             refuse(&first, &engine.no_room().text());
         }
@@ -388,7 +391,7 @@ impl Proposer {
     }
 }
 
-/// Puts a tenant's batches behind all others. Just ahead of them come other tenants that wait for a long trial.
+/// Moves a tenant's batches to the back, just after those of other tenants waiting for a long run.
 fn put_last(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
     let late: BTreeSet<u64> = batches.iter().filter_map(|it| it.batch().late_tenant()).collect();
     batches.make_contiguous().sort_by_cached_key(|submission| {
@@ -399,7 +402,7 @@ fn put_last(batches: &mut VecDeque<Arc<Submission>>, tenant: u64) {
     });
 }
 
-/// Answers what wrote nothing.
+/// Writes the replies of submissions that made no changes.
 pub(super) fn answer_at_once(replica: &Replica, submissions: &[Arc<Submission>], at: At) {
     let mut turn =
         WriteGuard::begin(replica.engine.write(), &replica.progress.is_halfway, &replica.stats);

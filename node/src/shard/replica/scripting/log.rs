@@ -1,16 +1,17 @@
-//! `redis.log`: a script's words in the node's log, on one line and under its user's name.
+//! `redis.log`: writes a script's message to the node's log, on one line and with its user's name.
 
 use parking_lot::Mutex;
 
 use crate::ops::clock;
 
-/// Bytes of a line, as in Redis.
+/// Maximum line length, as in Redis.
 const LINE_BYTES: usize = 1024;
-/// Lines a second of one tenant or restricted user, and of all of them. Further ones are dropped.
+/// Lines per second for each tenant or restricted user, and for all of them together. Excess lines
+/// are dropped.
 const LINES_OF_ONE: usize = 10;
 const LINES_OF_ALL: usize = 100;
 
-/// The current second, and who has written each line in it.
+/// The current second, and the author of each line logged in it.
 #[derive(Default)]
 pub(super) struct ScriptLog(Mutex<(u64, Vec<Vec<u8>>)>);
 

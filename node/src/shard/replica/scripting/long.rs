@@ -1,10 +1,11 @@
-//! A trial that takes long: executed on a thread of its own. Readers go on with a stand-in, which has the data as they
-//! were before it. It lets go of the engine between its commands and every millisecond, so that heartbeats and votes
-//! do not wait.
+//! Long-running speculative execution on a worker thread. Readers use a read snapshot of the
+//! preceding state. The engine lock is released between commands every millisecond, so heartbeats
+//! and votes are not delayed.
 //!
-//! Nothing is proposed meanwhile: other writers wait, as in Redis. A tenant's trial ends at its time limit. For any
-//! other they are told after `busy-reply-threshold` that the shard is busy, and the script goes on until it ends or is
-//! killed. Its writes are on its branch alone, so it can be ended at any moment, by another leader's entries too.
+//! Nothing is proposed meanwhile: other writers wait, as in Redis. A tenant's run ends at its time
+//! limit. Otherwise writers get a BUSY error after `busy-reply-threshold`, and the script runs
+//! until it ends or is killed. Its writes stay on its own branch, so it can be aborted at any time,
+//! including by another leader's entries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,20 +29,20 @@ use crate::shard::replica::long_work::with_user;
 use crate::shard::replica::refuse;
 use crate::shard::room::leaves;
 
-/// After so long others are told that the shard is busy, unless the operator says otherwise.
+/// Default delay before other writers get a BUSY error.
 const BUSY_AFTER: Duration = Duration::from_secs(5);
 
-/// After so long the log is told of a script that has not ended.
+/// A script still running after this long is logged.
 const TOLD_AFTER: Duration = Duration::from_secs(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 
-/// What is known of the script that takes long.
+/// State of the long-running script.
 #[derive(Debug)]
 pub(super) struct LongScript {
-    /// One is being executed.
+    /// A script is running.
     runs: AtomicBool,
-    /// One has ended, and waits for whoever proposes.
+    /// A script has finished and awaits the proposer.
     has_ended: AtomicBool,
     ended: Mutex<Option<Ended>>,
     busy_after_ms: AtomicU64,
@@ -66,41 +67,41 @@ pub(crate) struct Ended {
     pub(crate) how: How,
 }
 
-/// How it ended.
+/// Outcome of a long run.
 #[derive(Debug)]
 pub(crate) enum How {
-    /// What it wrote can be agreed on.
+    /// Its writes can be proposed.
     Rehearsed(Taken),
-    /// It found memory full, and keys may be evicted for it.
+    /// It hit the memory limit, and keys may be evicted for it.
     Full(Taken),
     /// It has filled the pool.
     NoRoom(Taken),
-    /// It has overshot a limit, and is refused the next time.
+    /// It exceeded a limit and will be rejected on the next run.
     Again,
-    /// With an error that is no answer of its own.
+    /// It failed with an error that is not the script's own reply.
     Refused(String),
-    /// Others have changed the data.
+    /// Other entries have changed the data.
     Overtaken,
 }
 
-/// The engine, taken for a command and let go of in between.
+/// Engine access that takes the lock for commands and releases it periodically.
 struct InSlices<'r> {
     replica: &'r Replica,
     running: &'r Running,
     engine: Option<RwLockWriteGuard<'r, Engine>>,
-    /// Since when it is held.
+    /// When the lock was acquired.
     since: Instant,
     began: Instant,
-    /// The time that its writes have taken.
+    /// Time spent in writes.
     write_nanos: u64,
-    /// The log has been told that it goes on.
+    /// The long run has been logged.
     is_told: bool,
     busy_after: Option<Duration>,
-    /// Nothing that it would do is of use any more.
+    /// The data has changed, so the run's results are invalid.
     is_overtaken: bool,
-    /// Keys may be evicted for it...
+    /// Keys may be evicted for the script.
     evicts: bool,
-    /// ... and have to be.
+    /// Keys must be evicted for the script.
     is_full: bool,
     trace: Trace,
 }
@@ -135,7 +136,7 @@ impl<'r> InSlices<'r> {
         Ok(fuel::check()?)
     }
 
-    /// Lets others have the engine if it was held for long.
+    /// Releases the engine lock if it has been held too long.
     fn give_way(&mut self) {
         if self.engine.is_some() && self.since.elapsed() >= HOLD {
             self.let_go();
@@ -170,12 +171,12 @@ impl Stage for InSlices<'_> {
     }
 
     fn has_all(&mut self) -> bool {
-        // Who is ended calls nothing more.
+        // An aborted script makes no further calls.
         self.hold().is_ok_and(|engine| engine.units().has_all())
     }
 
     fn look(&mut self, look: &mut dyn FnMut(View<'_>)) {
-        // Who finds nothing goes on, and is ended at its next command.
+        // On error the script sees nothing, and is aborted at its next command.
         if let Ok(engine) = self.hold() {
             look(engine.store().view());
         }
@@ -258,12 +259,12 @@ impl Stage for InSlices<'_> {
 }
 
 impl Scripting {
-    /// Sets after how long writers are told that a script keeps the shard busy; 0: never.
+    /// Sets the delay before writers blocked by a script get a BUSY error. 0 means never.
     pub fn set_busy_after_ms(&self, ms: u64) {
         self.long.busy_after_ms.store(ms, Ordering::Relaxed);
     }
 
-    /// Whether a script is being executed that takes long.
+    /// Returns whether a long-running script is executing.
     pub(crate) fn is_running(&self) -> bool {
         self.long.runs.load(Ordering::SeqCst)
     }
@@ -273,19 +274,19 @@ impl Scripting {
         self.long.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Takes that script.
+    /// Takes the finished script.
     pub(crate) fn take_ended(&self) -> Option<Ended> {
         self.long.has_ended.swap(false, Ordering::SeqCst).then(|| self.long.ended.lock().take())?
     }
 
-    /// Forgets what a script did so far: its data are about to be changed by others.
+    /// Rolls back the running script, because other entries are about to change the data.
     pub(crate) fn overtake(&self, replica: &Replica) {
         if self.is_running() {
             end_trial(replica);
         }
     }
 
-    /// Has a submission rehearsed where it holds nobody up.
+    /// Starts a submission's dry run on a worker thread.
     pub(crate) fn run_aside(
         &self,
         replica: &Replica,
@@ -369,7 +370,7 @@ impl Scripting {
         let how = match rehearsed {
             _ if is_overtaken => How::Overtaken,
             Err(_) if is_full => How::Full(taken),
-            // Nothing that it wrote remains.
+            // All its writes are rolled back.
             Ok(_) if is_killed => How::Refused(batch.last_error().unwrap_or(KILLED.to_owned())),
             Ok(Ending::Whole) => How::Rehearsed(taken),
             Ok(Ending::Again | Ending::Late) => How::Again,
@@ -388,7 +389,7 @@ impl Scripting {
     }
 }
 
-/// Takes the long trial back; false if that was done before.
+/// Rolls back the long run. Returns false if it was already rolled back.
 fn end_trial(replica: &Replica) -> bool {
     let mut engine = replica.engine.write();
     let (was_on_trial, ended) = (engine.is_on_trial(), engine.end_trial());
@@ -401,7 +402,7 @@ fn end_trial(replica: &Replica) -> bool {
     was_on_trial
 }
 
-/// Answers those who wait to write while a script goes on and on.
+/// Rejects the queued writes with a BUSY error.
 fn tell_busy(replica: &Replica) {
     let waiting = std::mem::take(&mut *replica.queue.lock());
     waiting.iter().for_each(|submission| refuse(submission, &WireError::Busy.text()));

@@ -1,4 +1,4 @@
-//! Runs scripts on the engine's trial, and answers what they ask of the server.
+//! Runs scripts speculatively on the engine, and handles their calls to the server.
 
 mod log;
 pub(super) mod long;
@@ -22,45 +22,46 @@ use self::long::LongScript;
 use self::trace::{Monitor, Trace};
 use crate::shard::replica::Replica;
 
-/// How long scripts may hold up everybody else.
+/// Maximum time that scripts may hold the engine lock.
 pub(super) const HOLD: Duration = Duration::from_millis(1);
-/// The memory that the interpreter may take, the scripts that it has compiled among it.
+/// Memory limit of the interpreter, including compiled scripts.
 const MACHINE_BYTES: usize = 256 << 20;
 
-/// How many clients get what is published to a channel, or a shard channel.
+/// Counts the subscribers of a channel or shard channel.
 pub type CountReceivers = Box<dyn Fn(Db, bool, &[u8]) -> usize + Send + Sync>;
-/// Whether a user may execute a command in a script, which sees this view; the last word says that it is about
-/// to be.
+/// Checks whether a user may run a command in a script that sees this view. The last argument is
+/// true if the command is about to run.
 pub type Permit = Box<
     dyn Fn(View<'_>, &[u8], (&'static Spec, Db, Argv<'_>), bool) -> Result<Option<u64>, WireError>
         + Send
         + Sync,
 >;
 
-/// The server's reply to a command of its own for that restricted user, or for any other; None when it is none such.
+/// Executes a server-level command, optionally as a restricted user. Returns `None` for other
+/// commands.
 pub type AskServer = Box<
     dyn Fn(&Replica, (&'static Spec, Db, Argv<'_>), Option<&[u8]>, Proto) -> Option<Vec<u8>>
         + Send
         + Sync,
 >;
 
-/// The bytes that a trial has taken, noted before it is taken back.
+/// Bytes used by a speculation, measured before its rollback.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Taken {
-    /// Of the memory limit.
+    /// Bytes counted against the memory limit.
     pub(super) content_bytes: u64,
-    /// Of the pool.
+    /// Bytes allocated in the pool.
     pub(super) pool_bytes: u64,
 }
 
 impl Taken {
-    /// All that is taken now. To be called when a trial has begun.
+    /// Returns the current usage. Call after the speculation has begun.
     pub(super) fn of(engine: &Engine) -> Taken {
         let store = engine.store();
         Taken { content_bytes: store.content_bytes(), pool_bytes: store.taken_bytes() }
     }
 
-    /// The bytes that have come on top of these.
+    /// Returns the growth since `self` was measured.
     pub(super) fn since(self, engine: &Engine) -> Taken {
         let now = Taken::of(engine);
         Taken {
@@ -70,12 +71,12 @@ impl Taken {
     }
 }
 
-/// Whether a trial has ended for want of room in the pool, or on its medium.
+/// Returns whether a speculation ran out of pool or disk space.
 pub(super) fn lacks_room(fatal: &Fatal) -> bool {
     matches!(fatal.source, StoreError::Full) || fatal.source.is_no_room()
 }
 
-/// Does work of the server's for a script. Nothing cuts it off in its middle.
+/// Runs server code for a script without a fuel limit, so it is never interrupted.
 fn uncut<T: Default>(work: impl FnOnce() -> T) -> T {
     fuel::within(Bound::NONE, work).unwrap_or_default()
 }
@@ -83,36 +84,35 @@ fn uncut<T: Default>(work: impl FnOnce() -> T) -> T {
 /// The interpreter of one replica, and the server as its scripts see it.
 #[derive(Default)]
 pub struct Scripting {
-    /// The interpreter, and the term in which it looked which scripts there are.
+    /// The interpreter, and the term in which its script cache was loaded.
     machine: Mutex<Option<(Term, Scripts)>>,
-    /// The script that takes long.
+    /// State of the long-running script.
     long: LongScript,
     log: ScriptLog,
     count_receivers: OnceLock<CountReceivers>,
     permit: OnceLock<Permit>,
-    /// The server's replies to scripts.
+    /// Handler for server-level commands.
     ask_server: OnceLock<AskServer>,
     monitor: OnceLock<Monitor>,
 }
 
 impl Scripting {
-    /// Has `count` say how many clients get what is published to a channel, or a shard channel; the first
-    /// one counts.
+    /// Sets the callback that counts a channel's subscribers. Only the first call has an effect.
     pub fn count_receivers_by(&self, count: CountReceivers) {
         let _ = self.count_receivers.set(count);
     }
 
-    /// Has `permit` say what users may do in scripts; the first one does.
+    /// Sets the ACL check for scripts. Only the first call has an effect.
     pub fn permit_by(&self, permit: Permit) {
         let _ = self.permit.set(permit);
     }
 
-    /// Has `ask` answer scripts what is the server's to answer; the first one does.
+    /// Sets the handler for server-level commands in scripts. Only the first call has an effect.
     pub fn ask_server_by(&self, ask: AskServer) {
         let _ = self.ask_server.set(ask);
     }
 
-    /// Has `monitor` show the commands of scripts; the first one does.
+    /// Sets the MONITOR hook for script commands. Only the first call has an effect.
     pub fn monitor_by(&self, monitor: Monitor) {
         let _ = self.monitor.set(monitor);
     }
@@ -121,7 +121,7 @@ impl Scripting {
         Trace::new(self.monitor.get())
     }
 
-    /// Has the server answer; false when it is nothing that it answers scripts.
+    /// Runs a server-level command. Returns false if the server does not handle it for scripts.
     fn ask_server(
         &self,
         replica: &Replica,
@@ -150,7 +150,7 @@ impl Scripting {
         self.count_receivers.get().map_or(0, |count| count(db, is_sharded, channel))
     }
 
-    /// The interpreter, which knows which scripts there are.
+    /// Returns the interpreter, with a script cache valid for this term.
     pub(super) fn scripts(
         &self,
         replica: &Replica,
@@ -161,23 +161,23 @@ impl Scripting {
         let term = if replica.is_alone() { Term(0) } else { replica.view.term() };
         if scripts.as_ref().is_none_or(|(known_in, _)| *known_in != term) {
             let mut machine = scripts.take().map(|(_, scripts)| scripts);
-            // Others may have led in between.
+            // Other nodes may have been leader in between.
             machine.iter_mut().for_each(Scripts::forget);
             *scripts = Some((term, machine.unwrap_or_else(|| Scripts::new(MACHINE_BYTES))));
         }
         let mut scripts =
             MutexGuard::map(scripts, |scripts| &mut scripts.as_mut().expect("made above").1);
-        // Members that know this entry know, too, that a rollback keeps scripts.
+        // Members that support the fill-limit entry also keep scripts across a rollback.
         scripts.set_shared(engine.store().fills_limit());
         scripts
     }
 
-    /// Has the interpreter look again which scripts there are.
+    /// Invalidates the interpreter's script cache.
     pub(super) fn forget(&self) {
         self.machine.lock().iter_mut().for_each(|(_, scripts)| scripts.forget());
     }
 
-    /// The same, but it never waits.
+    /// Invalidates the script cache unless the interpreter is in use. Never blocks.
     pub(super) fn forget_unless_running(&self) {
         if let Some(Some((_, scripts))) = self.machine.try_lock().as_deref_mut() {
             scripts.forget();
@@ -185,7 +185,7 @@ impl Scripting {
     }
 }
 
-/// The error for a client whose script could not be executed to its end.
+/// Returns the error reply for a script that could not complete.
 pub(super) fn why_not(fatal: &Fatal) -> String {
     match &fatal.source {
         StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),

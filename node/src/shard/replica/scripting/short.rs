@@ -1,4 +1,4 @@
-//! Scripts that end within a millisecond hold the engine throughout.
+//! Inline runs: scripts that finish within a millisecond hold the engine lock throughout.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::raft::runtime::Instant;
 use crate::shard::replica::Replica;
 use crate::shard::room::SLOW_BYTES;
 
-/// Why scripts could not be rehearsed to their end.
+/// Why an inline run did not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stopped {
-    /// They take long.
+    /// It exceeded the time budget.
     Late,
-    /// Memory is full, and keys may be evicted for them.
+    /// Memory is full, and keys may be evicted.
     Full,
-    /// One of them has overshot a limit, and is refused the next time.
+    /// A script exceeded a limit and will be rejected on the next run.
     Again,
 }
 
-/// The engine, held from the first script to the last.
+/// Engine access that holds the lock from the first script to the last.
 pub(crate) struct Held<'e> {
     pub(crate) replica: &'e Replica,
     pub(crate) engine: &'e mut Engine,
@@ -110,7 +110,7 @@ impl Stage for Held<'_> {
         _user: Option<&[u8]>,
         _w: &mut Writer<'_>,
     ) -> Result<bool, Fatal> {
-        // The server looks at the engine, which is held here.
+        // The server would read the engine, whose lock is held here.
         Err(self.stop(Stopped::Late))
     }
 

@@ -1,21 +1,21 @@
-//! The commands that scripts call, kept for MONITOR. A script that is cut off runs again, so its commands are shown
-//! only once it has ended.
+//! Buffers the commands that scripts call, for MONITOR. An interrupted script runs again, so its
+//! commands are emitted only when it finishes.
 
 use cairn_protocol::command::Spec;
 use cairn_protocol::op::{OpRef, encode_op, operations};
 use cairn_protocol::resp::Argv;
 use cairn_store::Db;
 
-/// A long script's commands are shown whenever they come to so many bytes, since it may never end.
+/// A long-running script's buffer is flushed at this size, since the script may never end.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// Shows one command to the clients that monitor.
+/// Sends one command to the MONITOR clients.
 type Show = Box<dyn Fn(&OpRef<'_>)>;
 
-/// Returns a [`Show`] if any client monitors.
+/// Returns a [`Show`] if there are MONITOR clients.
 pub type Monitor = Box<dyn Fn() -> Option<Show> + Send + Sync>;
 
-/// The commands of one trial that were not shown yet.
+/// The buffered commands of one speculation.
 pub(crate) struct Trace {
     show: Option<Show>,
     ops: Vec<u8>,
