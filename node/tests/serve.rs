@@ -1,4 +1,4 @@
-//! A whole node in this process, spoken to over TCP: what no single room can show.
+//! Integration tests of a whole in-process node, over TCP.
 #![forbid(unsafe_code)]
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -94,7 +94,8 @@ fn scratch() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// tmpfs, where the machine has it: its log path differs from that of files.
+/// Returns a directory on tmpfs if available, where the log uses a different code path than on
+/// disk.
 fn memory_scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| scratch())
 }
@@ -209,7 +210,7 @@ fn a_password_is_asked_for_and_strangers_may_send_little() {
     let mut client = node.connect();
     assert_eq!(client.ask("GET k"), "-NOAUTH Authentication required.");
     assert!(client.ask("AUTH wrong").starts_with("-WRONGPASS"));
-    // The login takes effect for what follows it in one packet.
+    // AUTH applies to the commands that follow it in the same packet.
     let long = vec![b'x'; 20_000];
     client.send(&[&b"AUTH secret\r\n"[..], &bulk(&[b"SET", b"k", &long])].concat());
     assert_eq!(client.reply(), "+OK");
@@ -228,7 +229,7 @@ fn every_command_of_the_server_has_a_handler() {
     let is_servers = |spec: &&Spec| spec.answered_by == AnsweredBy::Server;
     for spec in TABLE.iter().filter(is_servers).filter(|spec| !spec.has_subcommands) {
         if spec.name == "sync" {
-            // Its reply is no bulk string: the connection ends with the file.
+            // The reply is not a bulk string: the connection closes after the file.
             let (mut client, mut reply) = (node.connect(), Vec::new());
             client.send(b"SYNC\r\n");
             client.reader.read_to_end(&mut reply).expect("a file");
@@ -239,7 +240,8 @@ fn every_command_of_the_server_has_a_handler() {
             );
             continue;
         }
-        // One more than it needs, where it takes more: SHUTDOWN must find something wrong.
+        // Give variadic commands an extra argument, so that SHUTDOWN fails instead of stopping the
+        // node.
         let more = usize::from(spec.arity < 0);
         let words = spec.name.split('|').chain(std::iter::repeat("x"));
         let words: Vec<&str> = words.take(usize::from(spec.arity.unsigned_abs()) + more).collect();
@@ -386,7 +388,7 @@ fn a_log_without_its_pool_and_a_pool_without_its_log_are_refused() {
 // Promise: consistency.md#reads
 #[test]
 fn long_reads_see_exactly_the_writes_before_them_on_their_connection() {
-    // More keys than a reader may take while it holds others up.
+    // More keys than a reader may fetch while holding the lock.
     const KEYS: usize = 1500;
     let dir = memory_scratch();
     let node = start(dir.path(), &[]);
@@ -481,7 +483,7 @@ fn nothing_behind_a_line_of_http_is_executed() {
         client.send(request);
         assert!(client.is_closed(), "{}", request.escape_ascii());
     }
-    // Its own replies were for nobody, but what came before was a client's.
+    // Replies are discarded, but commands before the HTTP line are executed.
     assert_eq!(node.connect().ask("EXISTS evil before"), ":1");
     assert_eq!(node.connect().ask("ECHO POST"), "POST");
     node.stop();
@@ -495,7 +497,7 @@ fn reads_of_a_client_that_does_not_touch_are_no_uses() {
     assert_eq!(client.ask("SET k v"), "+OK");
     let uses = client.ask("OBJECT FREQ k");
     assert_eq!(client.ask("CLIENT NO-TOUCH on"), "+OK");
-    // Alone, behind a write, in a transaction.
+    // On its own, after a write, and in a transaction.
     client.send(b"GET k\r\nSET other 1\r\nGET k\r\nMULTI\r\nGET k\r\nEXEC\r\n");
     let replies: Vec<String> = (0..7).map(|_| client.reply()).collect();
     assert_eq!(replies, ["v", "+OK", "v", "+OK", "+QUEUED", "*1", "v"]);
@@ -504,13 +506,13 @@ fn reads_of_a_client_that_does_not_touch_are_no_uses() {
     let touched = client.ask("OBJECT FREQ k");
     assert_ne!(touched, uses, "TOUCH touches all the same");
     assert_eq!(client.ask("CLIENT NO-TOUCH off"), "+OK");
-    // The counter rises by chance.
+    // The LFU counter increments probabilistically.
     let is_used = |_| client.ask("GET k") == "v" && client.ask("OBJECT FREQ k") != touched;
     assert!((0..1000).any(is_used), "a thousand reads were none");
     node.stop();
 }
 
-/// Test suites set limits just above what is there, and take them away again with 0.
+/// Test suites set limits just above the current usage, and reset them with 0.
 #[test]
 fn a_lone_node_takes_any_memory_limit() {
     let dir = memory_scratch();

@@ -1,11 +1,11 @@
-//! The twin: nodes of one process, whose messages meet the fate that someone outside decides.
+//! In-memory transport between the nodes of one process, with externally controlled delivery.
 //!
-//! Every message is encoded, judged and decoded as on a real wire. What becomes of it, when, and on
-//! which runtime, a [`Scheduler`] says: with one that draws from a seed a run can be repeated
-//! exactly. Nothing here reads a clock or draws by chance.
+//! Every message is encoded, validated and decoded as on a real network. A [`Scheduler`] decides
+//! whether, when and on which runtime it is delivered. A seeded scheduler makes runs reproducible:
+//! this module uses no clock or randomness.
 //!
-//! A message to a node that was taken off the network since it was sent is lost, also when the node
-//! came back meanwhile, as a connection does not survive a restart.
+//! A message is lost if its target left the network after it was sent, even if the target has
+//! rejoined, since connections do not survive a restart.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -31,46 +31,46 @@ use super::{
 pub struct Flight {
     /// The sender.
     pub from: NodeId,
-    /// Whom it is for.
+    /// The recipient.
     pub to: NodeId,
     /// The class of the call.
     pub class: Class,
     /// The shard it concerns, or [`ShardId::NONE`].
     pub shard: ShardId,
-    /// What the request is, also when this is its reply.
+    /// The request's kind, also for its reply.
     pub kind: Kind,
     /// Whether it is the reply.
     pub is_reply: bool,
-    /// Its bytes, envelope and all.
+    /// Size including the envelope.
     pub len_bytes: usize,
 }
 
-/// What becomes of a message.
+/// The scheduler's decision for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It arrives after this long; messages overtake each other as their delays say.
+    /// Delivered after this delay. Different delays reorder messages.
     Deliver(Duration),
     /// It arrives twice.
     Twice(Duration, Duration),
-    /// It never arrives, and nobody learns of it: the call waits for its deadline.
+    /// Silently dropped: the call waits for its deadline.
     Lost,
-    /// The sender learns that there is no connection: a request is unreachable, a reply broken.
+    /// The connection fails: the call ends as unreachable for a request, or as broken for a reply.
     Cut,
 }
 
-/// Who decides: fates, time, and where tasks run.
+/// Controls message delivery, time and task execution.
 pub trait Scheduler: Send + Sync + 'static {
-    /// What becomes of this message. Asked once for each, in the order they are sent.
+    /// Decides how a message is delivered. Called once per message, in send order.
     fn fate(&self, flight: &Flight) -> Fate;
 
-    /// Ends after this long, by the clock of the simulation.
+    /// Sleeps on the simulation's clock.
     fn sleep(&self, duration: Duration) -> BoxFuture<()>;
 
     /// Runs a task.
     fn spawn(&self, task: BoxFuture<()>);
 }
 
-/// Delivers everything at once, on tokio's clock and the runtime of whoever calls.
+/// Delivers everything immediately, using tokio's clock and the caller's runtime.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Prompt;
 
@@ -114,7 +114,7 @@ struct Peer {
     links: [LinkStatus; CLASSES],
 }
 
-/// One node's way to the others.
+/// One node's in-memory transport.
 #[derive(Clone)]
 pub struct MemTransport {
     network: Arc<Network>,
@@ -127,7 +127,7 @@ impl MemNetwork {
         MemNetwork(Arc::new(Network { scheduler, nodes: Mutex::default() }))
     }
 
-    /// Puts a node on the network, in the place of any that was there under its id.
+    /// Adds a node to the network, replacing any with the same id.
     pub fn join(&self, id: NodeId, address: &str, cluster: ClusterId) -> MemTransport {
         let node = Arc::new(Node {
             id,
@@ -142,7 +142,7 @@ impl MemNetwork {
         MemTransport { network: self.0.clone(), node }
     }
 
-    /// Takes a node off the network, as a crash does: what is on its way to it is lost.
+    /// Removes a node as if it had crashed. Messages in flight to it are lost.
     pub fn leave(&self, id: NodeId) {
         self.0.nodes.lock().remove(&id);
     }
@@ -157,13 +157,13 @@ impl Network {
         self.nodes.lock().values().find(|node| node.address == address).cloned()
     }
 
-    /// Whether that very node is still there.
+    /// Returns whether this instance of the node is still on the network.
     fn has(&self, node: &Arc<Node>) -> bool {
         self.node(node.id).is_some_and(|now| Arc::ptr_eq(&now, node))
     }
 }
 
-/// What a caller learns of its call.
+/// The encoded reply to a call, or its error.
 type Outcome = Result<Bytes, CallError>;
 
 /// A call between two nodes.
@@ -172,12 +172,11 @@ struct Passage {
     from: Arc<Node>,
     to: Arc<Node>,
     flight: Flight,
-    /// Where the caller waits; it takes the first outcome.
+    /// Channel to the caller, which takes the first outcome.
     back: mpsc::Sender<Outcome>,
 }
 
 impl Passage {
-    /// Sends the request on its way.
     fn depart(self: Arc<Self>, message: Bytes) {
         let scheduler = self.network.scheduler.clone();
         match scheduler.fate(&self.flight) {
@@ -202,7 +201,7 @@ impl Passage {
         }));
     }
 
-    /// The reply's own way.
+    /// Delivers the reply as the scheduler decides.
     async fn send_back(&self, reply: Bytes) {
         if !self.network.has(&self.to) {
             return;
@@ -235,7 +234,7 @@ impl Passage {
     }
 
     fn answer(&self, outcome: Outcome) {
-        // A full channel holds an earlier answer; a closed one belongs to a call given up.
+        // A full channel holds an earlier outcome. A closed one means the call was cancelled.
         let _ = self.back.try_send(outcome);
     }
 }
@@ -245,7 +244,7 @@ fn unreachable(to: NodeId, why: &str) -> CallError {
 }
 
 impl Node {
-    /// Judges a request as it came, has it answered, and gives the reply's bytes.
+    /// Validates and handles an encoded request, and returns the encoded reply.
     async fn receive(&self, from: NodeId, message: Bytes) -> Bytes {
         let me = *self.cluster.lock();
         let mut stamp =
@@ -292,7 +291,7 @@ impl Node {
     }
 }
 
-/// A message's envelope and what follows it.
+/// Splits a message into envelope and body.
 fn split(mut message: Bytes) -> Result<(Envelope, Bytes), EnvelopeError> {
     let envelope = Envelope::decode(&message)?;
     let body = message.split_off(envelope::BYTES);
@@ -306,7 +305,7 @@ fn join(pieces: Vec<Bytes>) -> Bytes {
 }
 
 impl MemTransport {
-    /// Sends a request to a node that was found, and waits.
+    /// Sends a request to a resolved node and waits for the reply.
     async fn exchange(self, to: Arc<Node>, call: Call) -> Result<Reply, CallError> {
         let stamp = Stamp {
             cluster: *self.node.cluster.lock(),
@@ -338,7 +337,7 @@ impl MemTransport {
         };
         let (network, from) = (self.network.clone(), self.node.clone());
         let id = to.id;
-        // Held until the end: whatever becomes of the passage, the channel stays open.
+        // Held until the end, so that the channel stays open even if the message is dropped.
         let passage = Arc::new(Passage { network, from, to, flight, back });
         passage.clone().depart(message);
         let mut late = pin!(self.network.scheduler.sleep(call.deadline));
@@ -364,7 +363,7 @@ impl MemTransport {
         }
     }
 
-    /// The node that the peer's address leads to now.
+    /// Resolves a peer id to its current node instance.
     fn reach(&self, to: NodeId) -> Result<Arc<Node>, CallError> {
         if !self.network.has(&self.node) {
             return Err(unreachable(to, "this node is off the network"));
@@ -375,7 +374,7 @@ impl MemTransport {
         self.network.node(to).ok_or_else(|| unreachable(to, "nobody is there"))
     }
 
-    /// Counts a call from its start to its end.
+    /// Makes a call and updates the link statistics.
     async fn counted(self, call: Call) -> Result<Reply, CallError> {
         let (node, to, class) = (self.node.clone(), call.to, call.class);
         node.link(to, class, |link| {
@@ -455,7 +454,7 @@ impl Transport for MemTransport {
         let status = |(node, peer): (&NodeId, &Peer)| PeerStatus {
             node: *node,
             address: peer.address.clone(),
-            // All nodes have this build. A node knows that of those that it has heard.
+            // All nodes run this build. Report a Hello only for peers that have replied.
             hello: peer.links.iter().any(|link| link.received_bytes > 0).then(|| Hello {
                 node: *node,
                 cluster,

@@ -1,7 +1,7 @@
-//! Certificates and keys in PEM (RFC 7468), as people put such files together: comments and attributes
-//! around the blocks, two files joined without a line's end between them, saved by Windows' tools. A block
-//! that cannot be used is an error that says what to do, and never passed over: a chain that lacks one is
-//! found out when nobody believes the node.
+//! Lenient PEM (RFC 7468) parser for certificates and keys. It accepts comments and attributes
+//! around blocks, files concatenated without a newline, and Windows encodings. An unusable block
+//! gives an actionable error and is never skipped: an incomplete chain would only show when peers
+//! reject the node.
 
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
 use rustls::pki_types::pem::PemObject;
@@ -16,9 +16,9 @@ const END: &str = "-----END ";
 /// One block.
 #[derive(Debug)]
 struct Block<'a> {
-    /// What it says that it is, such as `CERTIFICATE`.
+    /// The label, such as `CERTIFICATE`.
     label: &'a str,
-    /// What stands between its first and its last line.
+    /// The text between the BEGIN and END lines.
     body: &'a str,
 }
 
@@ -27,14 +27,14 @@ impl Block<'_> {
         self.label.starts_with("ENCRYPTED") || self.body.contains("ENCRYPTED")
     }
 
-    /// The block alone, in lines, under another label.
+    /// Returns the block as normalized PEM with the given label.
     fn text(&self, label: &str) -> String {
         let body: Vec<&str> = self.body.split_whitespace().collect();
         format!("{BEGIN}{label}{DASHES}\n{}\n{END}{label}{DASHES}\n", body.join("\n"))
     }
 }
 
-/// All certificates of a file, in their order; at least one.
+/// Returns a file's certificates in order. Fails if there are none.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = read(bytes)?;
     let blocks = blocks(&text)?;
@@ -79,7 +79,7 @@ pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     }
 }
 
-/// The same, which may be encrypted with a password (PKCS #8).
+/// Returns a file's private key, which may be password-encrypted (PKCS #8).
 pub(super) fn key_with(bytes: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
     let text = read(bytes)?;
     let blocks = blocks(&text)?;
@@ -110,7 +110,7 @@ fn parse<T: PemObject>(block: &Block<'_>, label: &str) -> Result<T, String> {
     parsed.map_err(|error| format!("the {} in it is damaged: {error}", block.label))
 }
 
-/// The text of a file. What stands around the blocks may be of any code page, and does not matter.
+/// Decodes a file to text. Text around the blocks is ignored and may be in any encoding.
 fn read(bytes: &[u8]) -> Result<String, String> {
     // DER begins with a sequence and its length, which no text does.
     if let [0x30, 0x80..=0xff, ..] = bytes {
@@ -121,7 +121,7 @@ fn read(bytes: &[u8]) -> Result<String, String> {
         );
     }
     let text = text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
-    // Out of JSON, or a variable of one line.
+    // Unescape newlines from JSON or a single-line environment variable.
     Ok(text.replace("\\n", "\n"))
 }
 
@@ -142,7 +142,7 @@ fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
     Ok(found)
 }
 
-/// What a file has instead, for whoever gave the wrong one.
+/// Lists a file's block labels, for the error about a wrong file.
 fn but_has(blocks: &[Block<'_>]) -> String {
     let mut labels: Vec<&str> = blocks.iter().map(|block| block.label).collect();
     labels.dedup();

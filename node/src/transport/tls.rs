@@ -1,14 +1,14 @@
-//! What a node proves itself with, and how it judges the proofs of others.
+//! Mutual TLS authentication between nodes.
 //!
-//! A secret that the nodes of a cluster share derives the key of the cluster's own authority (CA);
-//! under it each node issues itself a certificate, anew at every start. Or an operator's
-//! certificates are given. Either way a certificate names its node: `node-ID.cairn`, and the name
-//! is checked on both sides, so that who asks is never a matter of what a message claims.
+//! The cluster's shared secret derives the key of a certificate authority (CA), under which each
+//! node issues itself a new certificate at every start. Alternatively the operator provides
+//! certificates. Either way a certificate names its node as `node-ID.cairn`. Both sides verify the
+//! name, so a sender's identity never depends on a message's contents.
 //!
-//! Sessions are never resumed and nothing is sent before the handshake ends: such data could be
-//! replayed. Certificates issued here are valid at any time: a clock that is off, or begins in 1970 at
-//! each start, must not part a cluster. What ends them is a new secret. An operator's are judged by this
-//! machine's clock.
+//! Session resumption and early data are disabled, because such data could be replayed. Self-issued
+//! certificates are valid at any time, so a clock that is wrong or starts at 1970 cannot partition
+//! the cluster. Changing the secret revokes them. Operator certificates are checked against the
+//! system clock.
 
 use std::fmt;
 use std::path::Path;
@@ -37,23 +37,23 @@ use rustls::{
 use super::pem;
 use crate::ops::{clock, text};
 
-/// What both sides of a connection must name in their first message; other protocols do not.
+/// ALPN id that both sides must offer, which excludes other protocols.
 const ALPN: &[u8] = b"cairn-peer";
-/// The bits that a secret must be able to hold.
+/// Minimum estimated entropy of a secret.
 const SECRET_BITS_MIN: f64 = 128.0;
-/// How many different characters it must have: fewer are no result of chance.
+/// Minimum number of distinct characters. A secret with fewer is not random.
 const SECRET_VARIETY_MIN: usize = 8;
-/// Ends of certificates that are farther away than this are not told apart.
+/// Cap on the reported days until a certificate expires.
 pub const DAYS_MAX: u64 = 10_000;
-/// How many secrets may be valid at once: the one in use and the one before or after it.
+/// Maximum number of secrets valid at once: the current one, and the previous or next.
 const SECRETS_MAX: usize = 2;
 
-/// By what time certificates are judged.
+/// The time used to validate certificates.
 #[derive(Clone, Copy, Debug)]
 enum Judged {
-    /// One at which all that are issued under a secret are valid: the 1st of January 2020.
+    /// A fixed time at which all secret-derived certificates are valid: 1 January 2020.
     AtAnyTime,
-    /// This machine's.
+    /// The system clock.
     ByClock,
 }
 
@@ -66,12 +66,12 @@ impl TimeProvider for Judged {
     }
 }
 
-/// Why a node has nothing to prove itself with.
+/// Why a node's TLS identity could not be created.
 #[derive(Debug)]
 pub enum IdentityError {
     /// The secret could be guessed.
     WeakSecret {
-        /// The bits it may hold at most.
+        /// Upper bound on its entropy.
         bits: u32,
     },
     /// More secrets than can be valid at once.
@@ -81,9 +81,9 @@ pub enum IdentityError {
     },
     /// A file cannot be used.
     File {
-        /// Which.
+        /// The file's path.
         path: String,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// The certificate given names no node, or another one.
@@ -91,9 +91,9 @@ pub enum IdentityError {
         /// The name that it must have.
         wanted: String,
     },
-    /// Keys or certificates do not fit, or none could be made.
+    /// Keys or certificates are inconsistent, or could not be generated.
     Tls {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
@@ -128,7 +128,7 @@ fn tls_error(error: impl fmt::Display) -> IdentityError {
     IdentityError::Tls { why: error.to_string() }
 }
 
-/// What a node proves itself with, and whom it believes.
+/// A node's certificate chain, private key and trusted CAs.
 pub struct Identity {
     node: NodeId,
     chain: Vec<CertificateDer<'static>>,
@@ -146,10 +146,9 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// From the secret that all nodes share. Two may be given, with a comma between them: this
-    /// node's certificate is issued under the first, those of others are believed under either.
-    /// (To change it without a pause: restart every node with `OLD,NEW`, then with `NEW,OLD`, then
-    /// with `NEW`.)
+    /// Derives an identity from the cluster's shared secret. With two comma-separated secrets, this
+    /// node's certificate is issued under the first and peers are trusted under either. To rotate
+    /// without downtime, restart every node with `OLD,NEW`, then `NEW,OLD`, then `NEW`.
     ///
     /// # Errors
     /// [`IdentityError::WeakSecret`], [`IdentityError::ManySecrets`], [`IdentityError::Tls`].
@@ -174,9 +173,9 @@ impl Identity {
         Ok(Identity { node, chain, key, roots, judged, reset_seed })
     }
 
-    /// From an operator's PEM files: the authorities that are believed, this node's certificate
-    /// with what leads to one of them, and its key. The certificate is for both sides of TLS and
-    /// has the DNS name that [`name_of`] gives.
+    /// Loads an identity from PEM files: the trusted CAs, this node's certificate chain, and its
+    /// key. The certificate must allow both client and server authentication, and have the DNS name
+    /// given by [`name_of`].
     ///
     /// # Errors
     /// [`IdentityError::File`], [`IdentityError::Name`], [`IdentityError::Tls`].
@@ -201,7 +200,7 @@ impl Identity {
         Ok(Identity { node, chain, key, roots, judged, reset_seed })
     }
 
-    /// As from a secret, but with a certificate that has these names.
+    /// Derives an identity from a secret, with custom names in its certificate.
     #[cfg(test)]
     pub(super) fn with_names(secret: &str, names: &[&str]) -> Identity {
         let mut identity = Identity::from_secrets(NodeId(0), secret).expect("an identity");
@@ -212,17 +211,17 @@ impl Identity {
         identity
     }
 
-    /// Whom it proves.
+    /// Returns the node that this identity authenticates.
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    /// Whether the other has the same certificates, this node's and those of the authorities.
+    /// Returns whether `other` has the same certificate chain and CAs.
     pub fn is_same(&self, other: &Identity) -> bool {
         self.chain == other.chain && self.roots.roots == other.roots.roots
     }
 
-    /// Whether whoever trusts the same authorities believes this node at the time `at` after 1970.
+    /// Verifies this node's chain against its own CAs at Unix time `at`.
     fn check(&self, at: Duration) -> Result<(), rustls::Error> {
         let algorithms = provider().signature_verification_algorithms.all;
         let (own, between) = self.chain.split_first().ok_or(CertificateError::BadEncoding)?;
@@ -230,7 +229,7 @@ impl Identity {
         verify_server_cert_signed_by_trust_anchor(&own, &self.roots, between, at, algorithms)
     }
 
-    /// Why nobody believes this node at `now` after 1970, if that is so.
+    /// Returns why peers would reject this node's certificate at Unix time `now`, if they would.
     pub fn trouble(&self, now: Duration) -> Option<String> {
         use CertificateError::{ExpiredContext, NotValidYetContext};
         let days =
@@ -250,8 +249,8 @@ impl Identity {
         })
     }
 
-    /// For how many days, from `now` after 1970 on, whoever trusts the same authorities believes this
-    /// node: 0 if nobody does, [`DAYS_MAX`] for that and more.
+    /// Returns for how many days after Unix time `now` the certificate stays valid, capped at
+    /// [`DAYS_MAX`]. Returns 0 if it is invalid.
     pub fn days_left(&self, now: Duration) -> u64 {
         let is_believed = |days: u64| self.check(now + Duration::from_secs(days * 86_400)).is_ok();
         if !is_believed(0) {
@@ -268,13 +267,13 @@ impl Identity {
         least
     }
 
-    /// Thirty-two bytes that are this node's at every start and that no other knows.
+    /// Returns this node's secret seed for stateless resets, which is stable across restarts.
     pub(super) fn reset_seed(&self) -> [u8; 32] {
         self.reset_seed
     }
 
-    /// How this node judges who connects to it: anyone whom an authority vouches for. Who that is,
-    /// [`node_of`] says afterwards.
+    /// Returns the server config, which accepts any client signed by a trusted CA. [`node_of`] then
+    /// identifies the client.
     pub(super) fn server_config(&self) -> Result<ServerConfig, IdentityError> {
         let judge = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
@@ -292,7 +291,7 @@ impl Identity {
         Ok(config)
     }
 
-    /// How it judges whom it connects to: the node asked for ([`name_of`]), or any
+    /// Returns the client config, which accepts the requested node ([`name_of`]) or any node
     /// ([`NAME_OF_ANY`]).
     pub(super) fn client_config(&self) -> Result<ClientConfig, IdentityError> {
         let judge = PeerJudge { roots: self.roots.clone(), provider: provider() };
@@ -310,15 +309,15 @@ impl Identity {
     }
 }
 
-/// The name that a node's certificate has.
+/// Returns the DNS name in a node's certificate.
 pub fn name_of(node: NodeId) -> String {
     format!("node-{node}.cairn")
 }
 
-/// The name to ask for where the node is not known yet.
+/// The server name to request when the node id is not yet known.
 pub(super) const NAME_OF_ANY: &str = "any-node.cairn";
 
-/// Whom the certificate in a PEM file names.
+/// Returns the node named by the certificate in a PEM file.
 ///
 /// # Errors
 /// [`IdentityError::File`], [`IdentityError::Name`].
@@ -328,7 +327,7 @@ pub fn node_in(certificate: &Path) -> Result<NodeId, IdentityError> {
     node_of(&chain[0]).ok_or_else(|| IdentityError::Name { wanted: wanted() })
 }
 
-/// Whom a certificate names: exactly one node, or None.
+/// Returns the node that a certificate names, or `None` unless it names exactly one.
 pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let mut nodes = certificate.valid_dns_names().filter_map(parse_name);
@@ -342,7 +341,7 @@ fn parse_name(name: &str) -> Option<NodeId> {
     (name_of(node) == name).then_some(node)
 }
 
-/// What the characters of a secret could hold if each were drawn by chance.
+/// Rejects a secret that would have too little entropy even if its characters were random.
 fn check_secret(secret: &str) -> Result<(), IdentityError> {
     let drawn: Vec<char> =
         secret.chars().filter(|c| c.is_ascii_alphanumeric() || "+/_".contains(*c)).collect();
@@ -370,7 +369,7 @@ fn check_secret(secret: &str) -> Result<(), IdentityError> {
     Ok(())
 }
 
-/// Thirty-two bytes for one purpose, from which neither the secret nor those for another follow.
+/// Derives 32 bytes for `purpose` with HKDF. They reveal neither the secret nor other derived keys.
 fn derive(secret: &[u8], purpose: &[&str]) -> [u8; 32] {
     struct Bytes32;
     impl KeyType for Bytes32 {
@@ -388,7 +387,7 @@ fn derive(secret: &[u8], purpose: &[&str]) -> [u8; 32] {
     out
 }
 
-/// The authority that a secret stands for: the same key and name wherever it is derived.
+/// The CA derived from a secret. Its key and name are the same on every node.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
@@ -398,7 +397,7 @@ impl Authority {
     fn derive(secret: &str) -> Result<Authority, IdentityError> {
         let key = ed25519_from(derive(secret.as_bytes(), &["authority"]))?;
         let mut params = CertificateParams::default();
-        // Two secrets are two names: a certificate is tried against the right one.
+        // Each secret gets a distinct CA name, so a certificate is checked against the right one.
         let mark = u32::from_le_bytes(std::array::from_fn(|i| key.public_key_raw()[i]));
         params.distinguished_name.remove(DnType::CommonName);
         params.distinguished_name.push(DnType::CommonName, format!("cairn cluster {mark:08x}"));
@@ -417,7 +416,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        // Peers of older builds go by their clocks.
+        // Older builds validate against their system clock.
         params.not_before = date_time_ymd(1970, 1, 1);
         let certificate = params.signed_by(&key, &self.issuer).map_err(tls_error)?;
         Ok((certificate.into(), key.into()))
@@ -444,8 +443,7 @@ pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Iden
     pem::certificates(&pem_in(path)?).map_err(|why| file_error(path, why))
 }
 
-/// The certificates in a file, the one that names a node first: TLS wants it there, and who puts a file
-/// together may not know.
+/// Reads a certificate chain and moves the node's certificate to the front, as TLS requires.
 fn chain_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let mut chain = certificates_in(path)?;
     if let Some(own) = chain.iter().position(|certificate| node_of(certificate).is_some()) {
@@ -454,7 +452,7 @@ fn chain_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> 
     Ok(chain)
 }
 
-/// Whether a key is the one of a chain's first certificate.
+/// Checks that the key matches the chain's first certificate.
 fn check_pair(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
@@ -483,7 +481,7 @@ pub fn key_in(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, Ide
     pem::key_with(&pem_in(path)?, password).map_err(|why| file_error(path, why))
 }
 
-/// The cheapest cipher first: AES-128 is as far beyond reach as AES-256.
+/// Prefers the cheapest cipher: AES-128 is as infeasible to break as AES-256.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring_provider::default_provider();
     provider
@@ -492,7 +490,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Judges the node that was dialled: its chain, then the one name that matters here.
+/// Verifies the dialled node's chain and node name.
 #[derive(Debug)]
 struct PeerJudge {
     roots: Arc<RootCertStore>,
@@ -616,7 +614,7 @@ mod tests {
         let own_key = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec![name_of(NodeId(7))]).expect("a name");
         let own = params.signed_by(&own_key, &issuer).expect("signed").pem();
-        // The authority first, and nothing between the two.
+        // CA first, with no newline between the two.
         let chain = write("chain.pem", format!("{}{own}", authority.trim()));
         let ca = write("ca.pem", authority);
         let key = write("7.key", own_key.serialize_pem());
@@ -653,7 +651,7 @@ mod tests {
 
     #[test]
     fn an_encrypted_key_is_read_with_its_password_and_else_says_what_to_do() {
-        // Of `openssl genpkey -algorithm ED25519 -aes-256-cbc`.
+        // Generated by `openssl genpkey -algorithm ED25519 -aes-256-cbc`.
         let encrypted = "-----BEGIN ENCRYPTED PRIVATE KEY-----\n\
             MIGbMFcGCSqGSIb3DQEFDTBKMCkGCSqGSIb3DQEFDDAcBAi6gg0l8gOMGAICCAAw\n\
             DAYIKoZIhvcNAgkFADAdBglghkgBZQMEASoEEMaTKimJe3m5XfKnUB9c9FEEQADI\n\

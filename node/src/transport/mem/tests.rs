@@ -9,7 +9,8 @@ use cairn_protocol::ids::{LogIndex, Term};
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const DEADLINE: Duration = Duration::from_millis(500);
 
-/// Fates by script, the last one for ever; time is tokio's, which the tests pause.
+/// Follows a list of delivery decisions and repeats the last. Uses tokio's clock, which the tests
+/// pause.
 struct Script(Mutex<Vec<Fate>>);
 
 impl Scheduler for Script {
@@ -27,7 +28,7 @@ impl Scheduler for Script {
     }
 }
 
-/// Answers ReadIndex with how often it was asked, and appends with success.
+/// Answers ReadIndex with the request count, and appends with success.
 fn counting(seen: Arc<AtomicU64>) -> Arc<dyn Handler> {
     Arc::new(move |incoming: Incoming| -> BoxFuture<Result<Reply, Refused>> {
         let count = seen.fetch_add(1, Ordering::Relaxed) + 1;

@@ -1,5 +1,5 @@
-//! A heartbeat for each pair of nodes: what the groups that one leads have to say to the other at the
-//! same moment travels in one message, and so do the answers.
+//! Coalesces heartbeats per pair of nodes: simultaneous heartbeats of all groups share one message,
+//! and so do their replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use tokio::time;
 use super::{Call, CallError, Class, Net, Peer};
 use crate::transport::{Handler, Incoming};
 
-/// For so long those are waited for that spoke at the same moment the last time.
+/// How long to wait for other groups' heartbeats, if several were coalesced last time.
 const GATHER: Duration = Duration::from_millis(1);
 
-/// A group that takes longer for its answer is left out: the leases of the others wait for theirs.
+/// A group that takes longer to reply is omitted, so that it does not delay the others' leases.
 const LATE: Duration = Duration::from_millis(20);
 
 type Answer = Result<Reply, CallError>;
 
-/// A group's heartbeat, and who waits for what comes of it.
+/// A group's queued heartbeat and its reply channel.
 struct Asked {
     shard: ShardId,
     heartbeat: Heartbeat,
@@ -38,14 +38,14 @@ pub(super) struct Beats(Mutex<Waiting>);
 #[derive(Default)]
 struct Waiting {
     calls: Vec<Asked>,
-    /// Several came together the last time.
+    /// Several heartbeats were coalesced last time.
     were_several: bool,
 }
 
-/// Sends a group's heartbeat, with those of others.
+/// Sends a group's heartbeat, coalesced with those of other groups.
 ///
 /// # Errors
-/// As any call; [`CallError::Timeout`] also when the peer has answered for others only.
+/// As for any call. Also [`CallError::Timeout`] if the peer replied only for other groups.
 pub(super) async fn beat(
     net: Arc<Net>,
     peer: Arc<Peer>,
@@ -67,8 +67,8 @@ pub(super) async fn beat(
     answered.await.unwrap_or_else(stopped)
 }
 
-/// Between the first heartbeat that waits and the moment they are sent. A runtime that stops in
-/// between drops it: then nobody waits any more.
+/// Guards the queue from the first heartbeat until the batch is sent. If the runtime stops in
+/// between, dropping it fails the waiting calls.
 struct Gathering {
     peer: Arc<Peer>,
     is_over: bool,
@@ -105,12 +105,12 @@ async fn send_all(net: Arc<Net>, gathering: Gathering) {
     let (to, class) = (peer.node(), Class::Heartbeat);
     let reply = net.call_peer(&peer, Call { to, class, shard, request, deadline }).await;
     for Asked { heartbeat, answer, .. } in calls {
-        // Whoever has given up does not want it any more.
+        // The caller may have been cancelled.
         let _ = answer.send(part_of(&reply, to, &heartbeat));
     }
 }
 
-/// What of a reply answers one of the heartbeats.
+/// Extracts one heartbeat's part of a coalesced reply.
 fn part_of(reply: &Answer, to: NodeId, heartbeat: &Heartbeat) -> Answer {
     let Ok(Reply::Heartbeat(whole)) = reply else { return reply.clone() };
     let is_asked = |shard: ShardId| heartbeat.groups.iter().any(|beat| beat.shard == shard);
@@ -123,13 +123,13 @@ fn part_of(reply: &Answer, to: NodeId, heartbeat: &Heartbeat) -> Answer {
     Ok(Reply::Heartbeat(HeartbeatReply { sequence, now_ms: whole.now_ms, groups }))
 }
 
-/// Has each group answer for itself, and gathers what they say in time.
+/// Dispatches a coalesced heartbeat to each group, and merges the replies that arrive in time.
 pub(super) async fn answer(handler: &dyn Handler, from: NodeId, heartbeat: Heartbeat) -> Reply {
     let Heartbeat { sequence, now_ms, groups } = heartbeat;
     let ask = |beat: Beat| {
         let shard = beat.shard;
         let request = Request::Heartbeat(Heartbeat { sequence, now_ms, groups: vec![beat] });
-        // It runs to its end, also when nobody waits for it any more.
+        // Spawned so that it runs to completion even after the timeout.
         let answered = tokio::spawn(handler.handle(Incoming { from, shard, request }));
         async move { (shard, time::timeout(LATE, answered).await) }
     };

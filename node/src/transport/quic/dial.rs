@@ -1,4 +1,4 @@
-//! Making a connection, and the Hello of the one who makes it.
+//! Outgoing connections and their Hello exchange.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,25 +15,25 @@ use tokio::time::{self, Instant};
 
 use super::{CallError, Class, Net, Question, Reply, Request, close_code, refused, tls};
 
-/// The TLS alerts about certificates (RFC 8446, section 6.2), as QUIC carries them: 256 and the
-/// alert's number.
+/// QUIC error codes of the TLS certificate alerts (RFC 8446, section 6.2): 256 plus the alert
+/// number.
 const CERTIFICATE_ALERTS: [u64; 9] =
     [256 + 42, 256 + 43, 256 + 44, 256 + 45, 256 + 46, 256 + 48, 256 + 49, 256 + 51, 256 + 116];
 
-/// The one for a certificate whose time is over, or has not come.
+/// The alert for a certificate that has expired or is not yet valid.
 const CERTIFICATE_EXPIRED: u64 = 256 + 45;
 
 /// Why there is no connection.
 #[derive(Debug)]
 pub(super) enum DialError {
-    /// The peer said no.
+    /// The peer refused the connection.
     Refused(Refused),
     /// Anything else.
     Failed(String),
 }
 
 impl DialError {
-    /// For people.
+    /// Returns a human-readable reason.
     pub fn why(self) -> String {
         match self {
             DialError::Refused(refused) => format!("it refused the connection: {}", refused.text),
@@ -42,15 +42,15 @@ impl DialError {
     }
 }
 
-/// Between the beginnings of two attempts: a host that is silent does not take the time of the next.
+/// Delay between parallel connection attempts, so that a silent host does not use up the timeout.
 const STAGGER: Duration = Duration::from_millis(150);
 
-/// Connects to the node `to`, or to whoever is there, for `class`, or for one question. Runs on the
-/// lane of that class. Returns the connection once its peer has proved itself and accepted this
-/// node, and the peer's Hello.
+/// Connects to node `to`, or to any node if `None`, for `class` or for a single request. Runs on
+/// the class's I/O runtime. Returns the connection and the peer's Hello once both sides have
+/// accepted each other.
 ///
-/// It may be at any of `places`, HOST:PORT each, the likeliest first. All addresses that they have are
-/// tried, one a moment after the other; the first at which a handshake succeeds is taken.
+/// `places` lists HOST:PORT candidates, most likely first. All their addresses are tried with
+/// staggered starts, and the first successful handshake wins.
 pub(super) async fn dial(
     net: &Arc<Net>,
     to: Option<NodeId>,
@@ -61,7 +61,7 @@ pub(super) async fn dial(
     dial_from(net, endpoint, to, places, class).await
 }
 
-/// The same from another endpoint, on its runtime. A node that stops has none.
+/// Like `dial`, from the given endpoint and on its runtime. `endpoint` is `None` during shutdown.
 pub(super) async fn dial_from(
     net: &Arc<Net>,
     endpoint: Option<Endpoint>,
@@ -103,8 +103,8 @@ pub(super) async fn dial_from(
     }
 }
 
-/// The addresses that HOST:PORT stands for, of the family that this node's socket has. Names are
-/// looked up anew each time; what they stood for before is used where that fails or takes long.
+/// Resolves HOST:PORT to addresses that this node's socket can reach. Names are resolved on every
+/// call, falling back to the cached result if that fails or is slow.
 async fn resolve(net: &Arc<Net>, place: &str) -> Result<Vec<SocketAddr>, DialError> {
     let found = match place.parse::<SocketAddr>() {
         Ok(address) => vec![address],
@@ -117,8 +117,8 @@ async fn resolve(net: &Arc<Net>, place: &str) -> Result<Vec<SocketAddr>, DialErr
 async fn look_up(net: &Arc<Net>, name: &str) -> Result<Vec<SocketAddr>, DialError> {
     let before = net.names.lock().get(name).cloned();
     let (notes, asked) = (net.clone(), name.to_owned());
-    // It goes on when nobody waits for it any more: where the first name server is dead an answer
-    // takes longer than a peer may, and is there for the next attempt.
+    // The lookup outlives its caller. If the first name server is down, it exceeds the connect
+    // timeout, but its result is cached for the next attempt.
     let answer = tokio::spawn(async move {
         let found: Vec<SocketAddr> = tokio::net::lookup_host(&asked).await?.collect();
         notes.names.lock().insert(asked, found.clone());
@@ -141,7 +141,7 @@ async fn connect(
     socket: SocketAddr,
 ) -> Result<Connection, DialError> {
     if to.is_some() {
-        // Where a peer is dialled it may dial from.
+        // The peer may also connect from this address.
         net.gate.expect(socket.ip());
     }
     let name = to.map_or_else(|| tls::NAME_OF_ANY.to_owned(), tls::name_of);
@@ -159,7 +159,7 @@ fn failed(net: &Net, error: &ConnectionError) -> DialError {
     DialError::Failed(why(error))
 }
 
-/// Says Hello, and closes the connection if that is not answered as it should be.
+/// Exchanges Hellos, and closes the connection on failure.
 async fn greet_or_close(
     net: &Net,
     connection: Connection,
@@ -169,7 +169,7 @@ async fn greet_or_close(
         Ok(hello) => Ok((connection, hello)),
         Err(error) => {
             let error = match connection.close_reason() {
-                // What the peer thinks of this node's certificate arrives after the handshake.
+                // The peer's rejection of this node's certificate arrives after the handshake.
                 Some(reason) if is_about_certificates(&reason) => failed(net, &reason),
                 _ => error,
             };
@@ -179,7 +179,7 @@ async fn greet_or_close(
     }
 }
 
-/// Says Hello and judges the answer.
+/// Sends a Hello and validates the reply.
 async fn greet(
     net: &Net,
     connection: &Connection,
@@ -208,7 +208,7 @@ async fn greet(
     }
 }
 
-/// Whether the one who is proven to be `node` may say this Hello to this build.
+/// Checks a Hello against the authenticated `node` and this build's protocol version.
 pub(super) fn judge(hello: &Hello, node: NodeId) -> Result<(), Refused> {
     if hello.node != node {
         let text = format!("Hello of node {}, but its certificate names {node}", hello.node);
@@ -226,19 +226,19 @@ pub(super) fn judge(hello: &Hello, node: NodeId) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Whom the peer's certificate names.
+/// Returns the node named by the peer's certificate.
 pub(super) fn proven(connection: &Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>().ok()?;
     tls::node_of(chain.first()?)
 }
 
-/// Whether one of the two sides did not believe the other's certificate.
+/// Returns whether either side rejected the other's certificate.
 pub(super) fn is_about_certificates(error: &ConnectionError) -> bool {
     alert(error).is_some_and(|code| CERTIFICATE_ALERTS.contains(&code))
 }
 
-/// With what code one of the two ended the connection.
+/// Returns the error code with which either side closed the connection.
 fn alert(error: &ConnectionError) -> Option<u64> {
     match error {
         ConnectionError::TransportError(error) => Some(error.code.into()),
@@ -247,15 +247,15 @@ fn alert(error: &ConnectionError) -> Option<u64> {
     }
 }
 
-/// Whether one of the two found the other's certificate out of its time.
+/// Returns whether a certificate was rejected as expired or not yet valid.
 fn is_about_time(error: &ConnectionError) -> bool {
     alert(error) == Some(CERTIFICATE_EXPIRED)
 }
 
-/// Why a connection ended, for people.
+/// Returns a human-readable reason for a connection error.
 pub(super) fn why(error: &ConnectionError) -> String {
     match error {
-        // Said by the verifier of `tls`, here or at the other end.
+        // Raised by the verifier in `tls`, on either side.
         error if error.to_string().contains("NotValidForName") => format!(
             "certificate not accepted ({error}): the node at the address is another than the one \
              looked for, as after a disk was replaced"

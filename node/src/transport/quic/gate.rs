@@ -1,9 +1,8 @@
-//! Who may begin a handshake: whoever finds the port can begin one and go silent, and must not take
-//! the places of the peers.
+//! Admission control for incoming handshakes. Anyone who can reach the port can start one and go
+//! silent, which must not lock out the peers.
 //!
-//! Of all places a quarter is for addresses at which a peer is known to be, and a stranger's address
-//! has a few of the others. An address counts as its own only once whoever uses it has shown that
-//! packets reach it there.
+//! A quarter of the slots are reserved for known peer addresses, and each unknown address gets only
+//! a few of the rest. Under contention, a source address must pass address validation first.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -12,10 +11,10 @@ use parking_lot::Mutex;
 
 use super::Limits;
 
-/// Addresses of peers kept in mind; more are strangers'.
+/// Maximum number of known peer addresses. Further ones count as unknown.
 const KNOWN_MAX: usize = 1024;
 
-/// The handshakes that are under way.
+/// Tracks pending handshakes.
 #[derive(Debug, Default)]
 pub(super) struct Gate(Mutex<State>);
 
@@ -26,19 +25,19 @@ struct State {
     known: HashSet<IpAddr>,
 }
 
-/// What becomes of one who wants to begin.
+/// The decision on an incoming handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// It may, and has a place until [`Gate::leave`].
+    /// Admitted. It holds a slot until [`Gate::leave`].
     Welcome,
-    /// It must show first that its address is its own.
+    /// Address validation is required first.
     Prove,
-    /// There is no place.
+    /// No slot is free.
     Full,
 }
 
 impl Gate {
-    /// A peer is at this address, or said to be.
+    /// Registers a known peer address.
     pub(super) fn expect(&self, address: IpAddr) {
         let mut state = self.0.lock();
         if state.known.len() < KNOWN_MAX {
@@ -46,7 +45,7 @@ impl Gate {
         }
     }
 
-    /// Somebody at this address wants to begin; `is_proven`: packets reach it there.
+    /// Requests a handshake slot. `is_proven` means that the address has been validated.
     pub(super) fn enter(&self, address: IpAddr, is_proven: bool, limits: &Limits) -> Entry {
         let mut state = self.0.lock();
         let entry = state.judge(source(address), is_proven, limits);
@@ -57,7 +56,7 @@ impl Gate {
         entry
     }
 
-    /// One who was welcome has proved itself, or has not in time.
+    /// Releases a slot after the handshake has finished or timed out.
     pub(super) fn leave(&self, address: IpAddr) {
         let mut state = self.0.lock();
         state.waiting = state.waiting.saturating_sub(1);
@@ -70,7 +69,7 @@ impl Gate {
         }
     }
 
-    /// How many handshakes are under way.
+    /// Returns the number of pending handshakes.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
         self.0.lock().waiting
@@ -94,7 +93,8 @@ impl State {
     }
 }
 
-/// What counts as one address: of IPv6 the network, all of which is usually one machine's.
+/// Normalizes an address for accounting. An IPv6 /64 counts as one address, since it usually
+/// belongs to one machine.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) if !v6.is_loopback() => {

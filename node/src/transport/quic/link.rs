@@ -1,5 +1,4 @@
-//! One class's way to one peer: connecting when it is needed, pausing after failures, and what may
-//! wait at once.
+//! One traffic class's connection to one peer: lazy connect, backoff, and in-flight limits.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -19,24 +18,24 @@ use tokio::time::{self, Instant};
 use super::{CallError, Class, Limits, Net, Outbox, close_code, dial, serve, unreachable};
 use crate::transport::{LinkState, LinkStatus};
 
-/// A connection whose peer is there answers within this time, or within three round trips.
+/// A live peer acknowledges a probe within this time, or within three round trips.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(300);
 
-/// A connection that hears nothing for so long while an answer is due is made to speak.
+/// A connection is probed after this much silence while a reply is pending.
 pub(super) const SPEAKS_AFTER: Duration = Duration::from_millis(100);
 
-/// One is given up that hears nothing while the peer answers on another so many times, and for three
-/// round trips more.
+/// A connection is closed after this many silent intervals, plus three round trips, in which the
+/// peer replied on other connections.
 const DOUBTS_MAX: u32 = 5;
 
-/// What an attempt to connect came to; None until it has ended.
+/// Result of a connection attempt. `None` while it is in progress.
 type Attempt = Option<Result<Connection, String>>;
 
 enum State {
     Idle,
     Connecting(watch::Sender<Attempt>),
     Up(Connection),
-    /// Failed or lost; not tried again before that moment.
+    /// Failed or lost. Not retried before this time.
     Down(Instant),
     /// The peer was removed.
     Forgotten,
@@ -46,14 +45,14 @@ struct Inner {
     state: State,
     status: LinkStatus,
     waiting_bytes: usize,
-    /// Attempts that failed, in a row.
+    /// Consecutive failed attempts.
     failures: u32,
-    /// Those of them since the peer was last heard: the more, the longer the pause.
+    /// Failed attempts since the peer was last heard from. Determines the backoff.
     pauses: u32,
     was_up: bool,
 }
 
-/// The way of one class to one peer.
+/// One traffic class's connection to one peer.
 pub(super) struct Link {
     node: NodeId,
     class: Class,
@@ -64,12 +63,12 @@ pub(super) struct Link {
 enum Step {
     Use(Connection),
     Wait(watch::Receiver<Attempt>),
-    /// Nobody tries yet: this caller starts it.
+    /// No attempt is in progress, so this caller starts one.
     Start(watch::Receiver<Attempt>),
     Fail(String),
 }
 
-/// A connection to send on: the one there is, or the one that is made now.
+/// Returns the link's connection, connecting if needed.
 ///
 /// # Errors
 /// [`CallError::Unreachable`].
@@ -90,7 +89,7 @@ pub(super) async fn connection(net: &Arc<Net>, link: &Arc<Link>) -> Result<Conne
     }
 }
 
-/// Dials once, on the lane of the class, and tells whoever waits.
+/// Dials once, on the class's I/O runtime, and notifies the waiting callers.
 async fn attempt_once(net: Arc<Net>, link: Arc<Link>) {
     let peer = net.peer(link.node);
     let places = peer.as_ref().map(|peer| peer.places()).unwrap_or_default();
@@ -112,7 +111,7 @@ async fn attempt_once(net: Arc<Net>, link: Arc<Link>) {
     }
 }
 
-/// What `answer` comes to, which is asked for on `connection`; None when it is not there by `due`.
+/// Awaits `answer` while monitoring `connection` for silence. Returns `None` at the deadline `due`.
 pub(super) async fn by<T>(
     due: Instant,
     connection: &Connection,
@@ -132,15 +131,15 @@ pub(super) async fn by<T>(
     }
 }
 
-/// Watches a connection on which an answer is due.
+/// Monitors a connection with a pending reply.
 ///
-/// QUIC repeats what was lost at intervals that double (RFC 9002, section 6.2): after some seconds
-/// without a way it would notice seconds late that there is one again. New data are sent at once,
-/// unless as much is on its way as may be. Then a new connection is sooner there, and is made once the
-/// peer is there again.
+/// QUIC retransmits with exponential backoff (RFC 9002, section 6.2), so after an outage of a few
+/// seconds it notices recovery seconds late. New data is sent immediately, unless the congestion
+/// window is full. In that case reconnecting is faster, and is done once the peer responds again.
 #[derive(Default)]
 pub(super) struct Silence {
-    /// Datagrams on this connection, and the peer's answers on all, at the last look.
+    /// At the last check: datagrams received on this connection, and the peer's replies on all
+    /// connections.
     before: Option<(u64, u64)>,
     doubts: u32,
 }
@@ -161,16 +160,15 @@ impl Silence {
     }
 }
 
-/// Sends a packet that is acknowledged: a stream that is given up at once costs its reader nothing.
-/// Where as many streams are open as may be there is enough to send.
+/// Sends an ack-eliciting packet by opening and resetting a stream, which costs the peer nothing.
+/// If the stream limit is reached, there is enough traffic anyway.
 fn speak(connection: &Connection) {
     if let Some(Ok((send, _))) = connection.open_bi().now_or_never() {
         drop(Outbox::new(send));
     }
 }
 
-/// Closes a connection at the end of which nobody is any more, instead of waiting until it has been
-/// idle for too long.
+/// Probes a connection and closes it if the peer is gone, without waiting for the idle timeout.
 pub(super) async fn close_if_dead(connection: Connection) {
     let received = connection.stats().udp_rx.datagrams;
     let answer = async {
@@ -185,7 +183,7 @@ pub(super) async fn close_if_dead(connection: Connection) {
     }
 }
 
-/// The pause after so many failures in a row.
+/// Returns the backoff after `failures` consecutive failures.
 fn pause(failures: u32, limits: &Limits) -> Duration {
     let doubled = 1u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
     limits.pause_min.saturating_mul(doubled).min(limits.pause_max)
@@ -222,7 +220,7 @@ impl Link {
         Step::Start(outcome)
     }
 
-    /// Takes what an attempt came to. Returns the connection if it is to be served.
+    /// Records an attempt's outcome. Returns the connection if it should be served.
     fn settle(&self, outcome: Result<Connection, String>, limits: &Limits) -> Option<Connection> {
         let mut inner = self.inner.lock();
         match (&inner.state, &outcome) {
@@ -245,7 +243,7 @@ impl Link {
         }
     }
 
-    /// One class speaks for all, and only of what is new: openraft tries again and again.
+    /// Logs only the first failure, and only for one class, because openraft retries continuously.
     fn tell_failed(&self, failures: u32, why: &str) {
         if self.class == Class::Replication && failures == 0 {
             tracing::warn!("node {} cannot be reached, and is tried again: {why}", self.node);
@@ -258,9 +256,8 @@ impl Link {
         }
     }
 
-    /// The peer has connected by itself: there is no need to wait until it may be tried again.
-    /// Heartbeats are still sent on a connection of this node's own, since a guest's is driven by
-    /// the thread that carries the bulk.
+    /// Adopts an incoming connection from the peer, ending any backoff. Heartbeats still use an
+    /// outgoing connection, because incoming ones are driven by the thread that carries bulk data.
     pub fn peer_came(&self, guest: &Connection) {
         let mut inner = self.inner.lock();
         match &inner.state {
@@ -275,14 +272,14 @@ impl Link {
         }
     }
 
-    /// The id of the connection in use, if there is one, and how many came before it.
+    /// Returns the current connection's id and the reconnect count, if connected.
     pub fn in_use(&self) -> Option<(usize, u64)> {
         let inner = self.inner.lock();
         let State::Up(connection) = &inner.state else { return None };
         Some((connection.stable_id(), inner.status.reconnects))
     }
 
-    /// The connection in use, if it leads to another address than `from`.
+    /// Returns the current connection if its remote address differs from `from`.
     pub fn elsewhere(&self, from: IpAddr) -> Option<Connection> {
         match &self.inner.lock().state {
             State::Up(connection) => Some(connection.clone())
@@ -291,7 +288,7 @@ impl Link {
         }
     }
 
-    /// A connection has ended: if it is the one in use, the next call makes another.
+    /// Records a closed connection. If it was the current one, the next call reconnects.
     pub fn lost(&self, connection: &Connection, why: &str) {
         let mut inner = self.inner.lock();
         let is_it =
@@ -302,7 +299,7 @@ impl Link {
         }
     }
 
-    /// The next call may try at once, or soon if an attempt is under way that fails.
+    /// Resets the backoff, including that of an attempt in progress.
     pub fn end_pause(&self) {
         let mut inner = self.inner.lock();
         inner.pauses = 0;
@@ -311,7 +308,7 @@ impl Link {
         }
     }
 
-    /// Closes it for ever.
+    /// Closes the link permanently.
     pub fn forget(&self) {
         let mut inner = self.inner.lock();
         if let State::Up(connection) = &inner.state {
@@ -320,7 +317,7 @@ impl Link {
         inner.state = State::Forgotten;
     }
 
-    /// How it stands, for INFO.
+    /// Returns the link's status, for INFO.
     pub fn status(&self) -> LinkStatus {
         let inner = self.inner.lock();
         let mut status = inner.status.clone();
@@ -336,7 +333,7 @@ impl Link {
         status
     }
 
-    /// Counts a call from here on, unless too much is on its way already.
+    /// Admits a call, unless the in-flight limits are reached.
     pub fn enter(self: &Arc<Self>, limits: &Limits, len_bytes: usize) -> Option<Ticket> {
         let mut inner = self.inner.lock();
         let is_full = inner.status.waiting_calls >= u64::from(limits.calls_max)
@@ -369,7 +366,7 @@ impl Inner {
 
     fn failed(&mut self, why: String, limits: &Limits) {
         self.status.last_error.clone_from(&why);
-        // The peer may have come by itself meanwhile: then there is a connection, and nobody waits.
+        // If the peer has connected meanwhile, the link is up and no caller is waiting.
         if let State::Connecting(attempt) = &self.state {
             attempt.send_replace(Some(Err(why)));
             self.failures = self.failures.saturating_add(1);
@@ -379,7 +376,7 @@ impl Inner {
     }
 }
 
-/// A call on its way; dropped without [`Ticket::finish`], it was given up.
+/// An in-flight call. Dropping it without [`Ticket::finish`] counts as a failure.
 pub(super) struct Ticket {
     link: Arc<Link>,
     len_bytes: usize,
@@ -387,11 +384,11 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Notes what became of it.
+    /// Records the call's outcome.
     pub fn finish(mut self, outcome: &Result<(Reply, usize), CallError>) {
         match outcome {
             Ok((_, len_bytes)) => self.received_bytes = Some(*len_bytes),
-            // The rest of its text says whom it is about, as whoever fails with this next will too.
+            // Store only the reason: the next error built from it names the node again.
             Err(CallError::Unreachable { why, .. }) => {
                 why.clone_into(&mut self.link.inner.lock().status.last_error);
             }

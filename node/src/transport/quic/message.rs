@@ -1,25 +1,25 @@
-//! A message on a stream: its envelope, what follows it, and nothing more.
+//! Message framing on a stream: an envelope followed by its body.
 
 use bytes::Bytes;
 use cairn_protocol::cluster::wire::WireError;
 use cairn_protocol::cluster::{Envelope, EnvelopeError, envelope};
 use quinn::{Chunk, ReadError, RecvStream, SendStream, VarInt, WriteError};
 
-/// How many bytes are believed before they have arrived.
+/// Maximum allocation based on an announced length alone.
 const RESERVE_BYTES_MAX: usize = 64 << 10;
-/// Beyond that, so many times what has arrived. Each growth copies the buffer.
+/// Beyond that, the buffer grows to this multiple of the bytes received. Each growth copies it.
 const GROWTH: usize = 128;
-/// The most that is taken from a stream at once.
+/// Maximum size of one stream read.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// With this code a stream ends that somebody gave up.
+/// Error code of a cancelled stream.
 const GIVEN_UP: VarInt = VarInt::from_u32(1);
 
 /// Why no message was read.
 #[derive(Debug)]
 pub(super) enum ReadMessageError {
-    /// What came is none.
+    /// The bytes are not a valid message.
     Wire(WireError),
-    /// The stream or its connection ended, or was given up.
+    /// The stream or connection was closed or reset.
     Lost(ReadError),
 }
 
@@ -44,7 +44,7 @@ impl From<ReadError> for ReadMessageError {
 /// The receiving end of a stream.
 pub(super) struct Inbox {
     stream: RecvStream,
-    /// What has arrived and was not taken yet.
+    /// Bytes received but not yet consumed.
     arrived: Bytes,
 }
 
@@ -53,13 +53,13 @@ impl Inbox {
         Inbox { stream, arrived: Bytes::new() }
     }
 
-    /// The envelope, once it has arrived and holds.
+    /// Reads and validates the envelope.
     pub async fn envelope(&mut self) -> Result<Envelope, ReadMessageError> {
         let bytes = self.take(envelope::BYTES).await?;
         Ok(Envelope::decode(&bytes)?)
     }
 
-    /// What follows the envelope, to the end of the stream.
+    /// Reads the body, which must end the stream.
     pub async fn body(&mut self, envelope: &Envelope) -> Result<Bytes, ReadMessageError> {
         let body = self.take(envelope.body_len()).await?;
         if !self.arrived.is_empty() || self.next().await?.is_some() {
@@ -80,8 +80,8 @@ impl Inbox {
         Ok(true)
     }
 
-    /// Up to `wanted` bytes, fewer only at the end of the stream. Bytes that arrived in one piece are not
-    /// copied, and room is made only as bytes arrive.
+    /// Reads `wanted` bytes, or fewer at the end of the stream. Zero-copy if they arrive in one
+    /// chunk. Otherwise the buffer grows only as bytes arrive.
     pub async fn take(&mut self, wanted: usize) -> Result<Bytes, ReadMessageError> {
         if wanted == 0 || !self.has_more().await? {
             return Ok(Bytes::new());
@@ -108,15 +108,15 @@ impl Inbox {
         Ok(chunk.map(|Chunk { bytes, .. }| bytes))
     }
 
-    /// Tells the sender that nothing more of it is wanted.
+    /// Tells the sender to stop sending.
     pub fn stop(&mut self) {
-        // A stream that has ended already needs no telling.
+        // Fails only if the stream has already ended.
         let _ = self.stream.stop(GIVEN_UP);
     }
 }
 
-/// The sending end of a stream. Dropped before its message is complete, it tells the reader so:
-/// quinn alone would end it as if that were all.
+/// The sending end of a stream. If dropped mid-message, it resets the stream. quinn alone would
+/// finish it as if it were complete.
 pub(super) struct Outbox {
     stream: SendStream,
     is_complete: bool,
@@ -127,7 +127,7 @@ impl Outbox {
         Outbox { stream, is_complete: false }
     }
 
-    /// Sends the pieces and ends the stream.
+    /// Sends the chunks and finishes the stream.
     pub async fn send(&mut self, mut pieces: Vec<Bytes>) -> Result<(), WriteError> {
         self.stream.write_all_chunks(&mut pieces).await?;
         // It fails only on a stream that was ended or reset, which this one was not.
@@ -136,7 +136,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Waits until the reader has all of it, or wants no more.
+    /// Waits until the peer has received everything or stopped the stream.
     pub async fn delivered(&mut self) {
         let _ = self.stream.stopped().await;
     }

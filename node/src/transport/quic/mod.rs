@@ -1,25 +1,24 @@
-//! The real transport: QUIC, with TLS on both sides.
+//! The production transport: QUIC with mutual TLS.
 //!
-//! Between two nodes there is a connection for each [`Class`], made by the first call; both sides
-//! ask over it, a stream for each request and its reply; short calls for replication share one. The first stream
-//! carries Hellos: only the
-//! answer proves that the peer has accepted this node, since a handshake ends for the one who dials
-//! before the other has judged its certificate.
+//! Two nodes have one connection per [`Class`], opened by the first call. Both sides send requests
+//! over it, with one stream per request and reply. Small replication calls share one stream. The
+//! first stream carries Hellos. Only the Hello reply proves that the peer has accepted this node,
+//! because the dialler's handshake completes before the peer has verified its certificate.
 //!
-//! The transport has threads of its own, each with a single-threaded runtime: `cairn-net`, which
-//! listens and carries everything, and `cairn-beat`, which dials and answers heartbeats, so that
-//! these never wait behind bulk or a slow handler. Callers may be anything that polls a future.
+//! The transport has two threads, each with a single-threaded runtime. `cairn-net` listens and
+//! carries general traffic. `cairn-beat` dials and answers heartbeats, so they never wait behind
+//! bulk data or a slow handler. Calls can be polled on any executor.
 //!
 //! - `socket`: sockets, buffers, tuning
-//! - `udp`: what quinn reads and sends by
-//! - `message`: a message on a stream
-//! - `link`: one class's way to one peer: connecting, backing off, what waits
-//! - `dial`: making a connection, the Hello of the one who makes it
-//! - `gate`: who may begin to make one to this node
-//! - `serve`: those that others make, and the requests that arrive on any
-//! - `trunk`: the stream that short calls share
-//! - `shortcut`: short calls, which the thread that serves clients carries by itself
-//! - `beats`: one heartbeat for all groups
+//! - `udp`: the UDP socket adapter for quinn
+//! - `message`: message framing on a stream
+//! - `link`: one class's connection to one peer: connecting, backoff, in-flight limits
+//! - `dial`: outgoing connections and their Hello
+//! - `gate`: admission of incoming handshakes
+//! - `serve`: incoming connections and requests
+//! - `mux`: the stream shared by small calls
+//! - `fast_path`: small calls sent directly from the thread that serves clients
+//! - `heartbeats`: one heartbeat for all groups
 
 mod beats;
 mod dial;
@@ -68,86 +67,84 @@ use super::{
     Transport, refused,
 };
 
-/// How long closing waits for peers to hear of it.
+/// How long closing waits for peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two looks whether all is answered.
+/// Poll interval while waiting for in-progress requests to finish.
 const ANSWER_PAUSE: Duration = Duration::from_millis(1);
-/// At most one refusal is logged in this time, and in the longer one at most one of whoever was the
-/// last to be refused for the same reason; all are counted.
+/// Minimum interval between logged refusals. The longer one applies if source and reason are
+/// unchanged. All refusals are counted.
 const WARN_PAUSE: Duration = Duration::from_secs(1);
 const WARN_SAME_PAUSE: Duration = Duration::from_secs(60);
 
-/// How long a node that stops goes on sending what it has answered.
+/// How long a stopping node keeps transmitting replies it has already written.
 const LINGERS: Duration = Duration::from_millis(50);
 
-/// With what a connection is closed, beside a text.
+/// Application close codes, sent along with a reason text.
 mod close_code {
     use super::VarInt;
     /// The node stops.
     pub const STOPPING: VarInt = VarInt::from_u32(0);
     /// The peer is not accepted.
     pub const REFUSED: VarInt = VarInt::from_u32(1);
-    /// The peer has made a newer one.
+    /// The peer has opened a newer connection.
     pub const REPLACED: VarInt = VarInt::from_u32(2);
     /// The peer was removed.
     pub const FORGOTTEN: VarInt = VarInt::from_u32(3);
-    /// What it was for is done.
+    /// The connection is no longer needed.
     pub const DONE: VarInt = VarInt::from_u32(4);
 }
 
-/// What is to be started.
+/// Transport configuration.
 #[derive(Debug)]
 pub struct Options {
-    /// What the node proves itself with, and so who it is.
+    /// The node's TLS identity, which also gives its id.
     pub identity: Identity,
     /// The UDP address to listen on.
     pub listen: SocketAddr,
-    /// HOST:PORT at which peers reach it; empty if they know better.
+    /// HOST:PORT advertised to peers. If empty, they use the address they know.
     pub advertise: String,
-    /// HOST:PORT at which clients are to reach it; empty if that is as `advertise` says.
+    /// HOST:PORT advertised to clients. Empty if it follows from `advertise`.
     pub client_advertise: String,
     /// Its cluster, or [`ClusterId::NONE`].
     pub cluster: ClusterId,
-    /// The boot of its machine, or zeros.
+    /// The machine's boot id, or zeros.
     pub boot_id: [u8; 16],
-    /// Its bounds.
+    /// Concurrency limits and timeouts.
     pub limits: Limits,
 }
 
-/// What may be on its way at once, and for how long.
+/// Concurrency limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Requests that wait for their reply: of one class for one peer, and as many the other way.
+    /// Maximum in-flight requests per peer, class and direction.
     pub calls_max: u32,
-    /// Bytes of such requests.
+    /// Maximum total size of those requests.
     pub calls_bytes_max: usize,
-    /// How long a peer may take to be connected to.
+    /// Timeout for connecting to a peer.
     pub connect_timeout: Duration,
-    /// The pause after a first failure; it doubles with each one that follows.
+    /// Backoff after the first failure. Doubles with each further one.
     pub pause_min: Duration,
-    /// The longest such pause.
+    /// Maximum backoff.
     pub pause_max: Duration,
-    /// How often a silent connection is made to speak.
+    /// Keep-alive interval for idle connections.
     pub keep_alive: Duration,
-    /// A connection is given up that was silent for this long.
+    /// A connection that is silent for this long is closed.
     pub idle_timeout: Duration,
-    /// How long a request that has begun to arrive may take until it is there, and its reply until
-    /// it is taken.
+    /// Timeout for receiving a request once it has begun, and for sending its reply.
     pub message_timeout: Duration,
-    /// How long a peer may take to prove itself and say its Hello.
+    /// Timeout for a peer to authenticate and send its Hello.
     pub handshake_timeout: Duration,
-    /// Connections that have not done so yet; more are refused. A quarter of them is for addresses
-    /// at which peers are known to be.
+    /// Maximum pending handshakes. A quarter are reserved for known peer addresses.
     pub handshakes_max: usize,
-    /// How many of them one address may have at which no peer is known to be.
+    /// Maximum pending handshakes per unknown address.
     pub handshakes_each: usize,
-    /// Whether this machine's own addresses may have more: several nodes may run on it.
+    /// Whether loopback addresses may exceed that limit, since several nodes may share a machine.
     pub trusts_loopback: bool,
-    /// From so many such on, whoever dials must first show that its address is its own.
+    /// From this many pending handshakes on, diallers must pass address validation first.
     pub handshakes_trusted: usize,
-    /// Connections from others.
+    /// Maximum incoming connections.
     pub connections_max: usize,
-    /// Whether packets longer than Ethernet's are tried.
+    /// Whether to probe for an MTU larger than standard Ethernet's.
     pub tries_jumbo_frames: bool,
 }
 
@@ -174,16 +171,15 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The same for peers to whom a round trip takes so much longer. Until one has been connected to there
-    /// are a handshake, in which it may have to show that its address is its own, and a Hello; a packet may
-    /// get lost.
+    /// Returns the limits for a round-trip time that is longer by `more`. Connecting takes a
+    /// handshake, possibly address validation, and a Hello, and a packet may be lost.
     pub fn farther(self, more: Duration) -> Limits {
         Limits {
             connect_timeout: self.connect_timeout + more * 5,
             idle_timeout: self.idle_timeout + more * 3,
             message_timeout: self.message_timeout + more * 3,
             handshake_timeout: self.handshake_timeout + more * 5,
-            // A long probe may fill the window of congestion for a round trip.
+            // A large probe can fill the congestion window for a round trip.
             tries_jumbo_frames: self.tries_jumbo_frames && more.is_zero(),
             ..self
         }
@@ -195,16 +191,16 @@ impl Limits {
 pub enum NetError {
     /// The address cannot be listened on.
     Bind {
-        /// Which.
+        /// The listen address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// A thread or its socket could not be set up.
     Thread {
-        /// Which.
+        /// The thread's name.
         name: &'static str,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The identity cannot be used.
@@ -244,16 +240,16 @@ impl From<IdentityError> for NetError {
     }
 }
 
-/// A node on the network. Dropping it closes its sockets without a word to the peers;
-/// [`Transport::close`] tells them.
+/// A node's QUIC transport. Dropping it closes the sockets silently, whereas [`Transport::close`]
+/// notifies the peers.
 pub struct QuicTransport {
     net: Arc<Net>,
     threads: Vec<LaneThread>,
 }
 
-/// A peer and the ways to it, in the order of [`Class::ALL`].
+/// A peer and its links, in the order of [`Class::ALL`].
 struct Peer {
-    /// As [`Transport::set_peer`] has it.
+    /// The address given to [`Transport::set_peer`].
     address: Mutex<String>,
     hello: Mutex<Option<Hello>>,
     links: [Arc<Link>; CLASSES],
@@ -263,7 +259,7 @@ struct Peer {
     shortcut: Mutex<Shortcut>,
 }
 
-/// Who has connected to this node, peer or not yet.
+/// An incoming connection, from a node that may not be a registered peer yet.
 struct Guest {
     connection: Connection,
     hello: Hello,
@@ -274,13 +270,13 @@ impl Peer {
         self.links[0].key().0
     }
 
-    /// Closes all ways to it for ever.
+    /// Permanently closes all links to the peer.
     fn forget(&self) {
         self.links.iter().for_each(|link| link.forget());
         self.shortcut.lock().close();
     }
 
-    /// Where it may be reached: where it says itself, then where others know it to be.
+    /// Returns the addresses to dial: the advertised one, then the configured one.
     fn places(&self) -> Vec<String> {
         let named = self.address.lock().clone();
         let told = self.hello.lock().as_ref().map(|hello| hello.peer_address().to_owned());
@@ -288,9 +284,8 @@ impl Peer {
         told.into_iter().chain([named]).collect()
     }
 
-    /// Takes note of its Hello: it is there, so that none of its links needs to wait any more. Says
-    /// in the log when it knows other features than this node, and when that has changed: somebody is
-    /// in the middle of an upgrade.
+    /// Records the peer's Hello and ends the backoff on all its links. Logs when its features
+    /// differ from this node's or change, which indicates a rolling upgrade.
     fn heard(&self, hello: Hello) {
         let mut known = self.hello.lock();
         let before = known.as_ref().map_or(envelope::FEATURES, |before| before.features);
@@ -306,7 +301,7 @@ impl Peer {
             );
         }
         let before = known.replace(hello);
-        // The first Hello to a peer whose features are not known yet does not have it.
+        // Keep the client address: a Hello omits it while the recipient's features are unknown.
         if let (Some(now), Some(before)) = (&mut *known, before)
             && now.client_address().is_none()
             && let Some(clients) = before.client_address()
@@ -326,7 +321,7 @@ struct Warned {
 }
 
 impl Warned {
-    /// Whether another refusal, now, is worth a line.
+    /// Returns whether another refusal should be logged now.
     fn is_over(&self, now: Instant, from: IpAddr, why: &str) -> bool {
         let is_same = self.from == from && self.why == why;
         let pause = if is_same { WARN_SAME_PAUSE } else { WARN_PAUSE };
@@ -334,10 +329,10 @@ impl Warned {
     }
 }
 
-/// What the transport's tasks share.
+/// State shared by the transport's tasks.
 struct Net {
     node: NodeId,
-    /// Where it listens.
+    /// The listen address.
     address: SocketAddr,
     /// See [`Options`].
     advertise: Mutex<String>,
@@ -347,24 +342,24 @@ struct Net {
     cluster: Mutex<ClusterId>,
     handler: Mutex<Option<Arc<dyn Handler>>>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
-    /// What names of peers, HOST:PORT, stood for when they were last looked up.
+    /// Cached DNS results for peers' HOST:PORT names.
     names: Mutex<HashMap<String, Vec<SocketAddr>>>,
     /// The newest connection of each class that each peer has made to this node.
     guests: Mutex<HashMap<(NodeId, Class), Guest>>,
-    /// By the ids of their connections.
+    /// Multiplexed streams, by connection id.
     trunks: Mutex<BTreeMap<usize, Arc<Trunk>>>,
     refused: Mutex<RefusedCounts>,
     /// The refusal that was logged last.
     warned: Mutex<Option<Warned>>,
     request_ids: AtomicU64,
-    /// Connections made by others, and those among them that have not proved themselves yet.
+    /// Number of incoming connections. `gate` tracks the unauthenticated ones.
     connections: AtomicUsize,
     gate: Gate,
     /// Requests that are being read, handled or answered.
     answering: AtomicUsize,
     is_closed: AtomicBool,
     client: Mutex<quinn::ClientConfig>,
-    /// For how many days others believe this node, if that ends.
+    /// Days until this node's certificate expires, if it does.
     certificate_days: Mutex<Option<u64>>,
     main: Lane,
     beat: Lane,
@@ -381,7 +376,7 @@ struct Lane {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-/// Ends with its lane.
+/// Joins an I/O runtime's thread on drop.
 struct LaneThread {
     name: &'static str,
     thread: Option<JoinHandle<()>>,
@@ -408,7 +403,7 @@ impl Lane {
         let handle = runtime.handle().clone();
         let thread = crate::ops::threads::named(name)
             .spawn(move || {
-                // An error means that nobody is left who could stop it.
+                // An error means that the stop handle was dropped.
                 let _ = runtime.block_on(stopped);
                 runtime.shutdown_background();
                 drop(ending);
@@ -435,7 +430,8 @@ impl Lane {
         }
     }
 
-    /// Tells the peers, waits until they know or [`CLOSE_TIMEOUT`] is over, and ends the thread.
+    /// Notifies the peers, waits up to [`CLOSE_TIMEOUT`] for the connections to drain, and stops
+    /// the thread.
     async fn close(&self) {
         if let Some(endpoint) = self.endpoint() {
             let farewell = self.runtime.spawn(async move {
@@ -460,10 +456,11 @@ impl Drop for LaneThread {
 }
 
 impl QuicTransport {
-    /// Listens, and takes calls. Until a cluster is set, only what a stranger may say is accepted.
+    /// Starts listening. Until a cluster id is set, only requests allowed from non-members are
+    /// accepted.
     ///
     /// # Errors
-    /// [`NetError`]: the address is taken, or keys and certificates do not fit.
+    /// [`NetError`]: the address is in use, or keys and certificates are inconsistent.
     pub fn start(options: Options) -> Result<QuicTransport, NetError> {
         let Options { identity, listen, advertise, client_advertise, cluster, boot_id, mut limits } =
             options;
@@ -504,11 +501,10 @@ impl QuicTransport {
         Ok(QuicTransport { net, threads: vec![main_thread, beat_thread] })
     }
 
-    /// Proves itself with another certificate of the same node from now on, and judges others by
-    /// other authorities. Connections that there are stay.
+    /// Replaces this node's certificate and trusted CAs. Existing connections stay open.
     ///
     /// # Errors
-    /// [`NetError`]: keys and certificates do not fit. Everything is as before.
+    /// [`NetError`]: keys and certificates are inconsistent. Nothing has changed.
     pub fn renew(&self, identity: &Identity) -> Result<(), NetError> {
         let setup = Setup::new(identity, &self.net.limits)?;
         if let Some(endpoint) = self.net.main.endpoint() {
@@ -518,17 +514,17 @@ impl QuicTransport {
         Ok(())
     }
 
-    /// Tells peers from now on that this node is reached at HOST:PORT.
+    /// Sets the HOST:PORT advertised to peers.
     pub fn set_advertise(&self, address: &str) {
         address.clone_into(&mut self.net.advertise.lock());
     }
 
-    /// Takes note of what [`Transport::certificate_days`] says.
+    /// Sets the value reported by [`Transport::certificate_days`].
     pub fn set_certificate_days(&self, days: u64) {
         *self.net.certificate_days.lock() = Some(days);
     }
 
-    /// Where it listens: with the port that was chosen if none was given.
+    /// Returns the listen address, with the assigned port if none was given.
     pub fn local_address(&self) -> SocketAddr {
         self.net.address
     }
@@ -550,7 +546,7 @@ impl fmt::Debug for QuicTransport {
     }
 }
 
-/// Ends a task when whoever waits for it gives up.
+/// Aborts a task when its caller is cancelled.
 struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -581,7 +577,7 @@ impl Net {
         let _ = time::timeout(CLOSE_TIMEOUT, answered).await;
     }
 
-    /// Lets go of all connections, which hold the sockets.
+    /// Drops all connections, which keep the sockets open.
     fn let_go(&self) {
         self.guests.lock().clear();
         self.peers.lock().values().for_each(|peer| peer.forget());
@@ -604,7 +600,7 @@ impl Net {
         self.trunks.lock().get(&connection_id).cloned()
     }
 
-    /// The trunk that this thread's short calls of a class take, if there is one.
+    /// Returns the multiplexed stream for this thread's small calls of `class`, if any.
     fn trunk_to(self: &Arc<Self>, peer: &Arc<Peer>, class: Class) -> Option<Arc<Trunk>> {
         let (connection_id, generation) = peer.links[class.index()].in_use()?;
         let of_link = self.trunk(connection_id)?;
@@ -616,8 +612,7 @@ impl Net {
         change(&mut self.refused.lock());
     }
 
-    /// Logs that a connection was refused, unless one was a moment ago: whoever is refused can try
-    /// as often as it likes, and the log is not its to fill.
+    /// Logs a refused connection, rate-limited so that a remote host cannot flood the log.
     fn warn(&self, from: SocketAddr, why: &str) {
         let now = Instant::now();
         let mut warned = self.warned.lock();
@@ -637,8 +632,7 @@ impl Net {
         Stamp { cluster: self.cluster(), from: self.node, to, request_id, shard }
     }
 
-    /// What this node says first on a connection for `class`, or in answer to the peer's Hello, to one
-    /// that is known to have these `features`.
+    /// Builds this node's Hello for a connection of `class`, to a peer known to have `features`.
     fn hello(&self, class: u8, features: u64) -> Hello {
         let mut address = self.advertise.lock().clone();
         let is_told = !address.is_empty() && !self.client_advertise.is_empty();
@@ -656,7 +650,7 @@ impl Net {
         }
     }
 
-    /// A call, on whatever executor polls it: what needs a runtime happens on the lane's.
+    /// Makes a call from any executor. Work that needs a runtime runs on the class's I/O runtime.
     async fn call(self: Arc<Self>, call: Call) -> Result<Reply, CallError> {
         let to = call.to;
         if self.is_closed() {
@@ -671,7 +665,7 @@ impl Net {
         }
     }
 
-    /// Sends a call as it is.
+    /// Sends a call without heartbeat coalescing.
     async fn call_peer(self: &Arc<Self>, peer: &Arc<Peer>, call: Call) -> Result<Reply, CallError> {
         let Call { to, class, shard, request, deadline } = call;
         let link = &peer.links[class.index()];
@@ -693,7 +687,7 @@ impl Net {
         outcome.map(|(reply, _)| reply)
     }
 
-    /// Has the lane connect if need be, and ask on a new stream.
+    /// Connects if needed and sends the request on a new stream, using the class's I/O runtime.
     async fn ask_by_lane(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
@@ -720,7 +714,7 @@ impl Net {
         task.await.unwrap_or_else(stopped)
     }
 
-    /// Sends a request over a proven connection; returns the reply and its bytes' number.
+    /// Sends a request over an authenticated connection. Returns the reply and its size in bytes.
     async fn ask(
         &self,
         connection: &Connection,
@@ -734,7 +728,7 @@ impl Net {
         if let Err(quinn::WriteError::ConnectionLost(error)) = outbox.send(pieces).await {
             return Err(CallError::Broken { to, why: dial::why(&error) });
         }
-        // Other errors mean that the peer reads no further: its answer says why.
+        // Other errors mean that the peer has stopped reading. Its reply gives the reason.
         let bad = |error: ReadMessageError| match error {
             ReadMessageError::Wire(error) => CallError::BadReply { to, why: error.to_string() },
             ReadMessageError::Lost(error) => {
@@ -747,7 +741,7 @@ impl Net {
         self.decode(&question, &envelope, body)
     }
 
-    /// Reads and judges the reply to a question; returns it and its bytes' number.
+    /// Decodes and validates a reply. Returns it with its size in bytes.
     fn decode(
         &self,
         question: &Question,
@@ -769,7 +763,7 @@ impl Net {
         }
     }
 
-    /// Dials, asks one thing, and hangs up.
+    /// Connects, sends one request, and disconnects.
     async fn ask_address(
         self: Arc<Self>,
         address: String,
@@ -933,13 +927,12 @@ impl Transport for QuicTransport {
         *self.net.handler.lock() = None;
         let net = self.net.clone();
         Box::pin(async move {
-            // Where time passes, whatever the caller is run by.
+            // Run on the transport's runtime: the caller's executor may have no timers.
             let answering = net.clone();
             let answered = async move {
                 answering.finish_answers().await;
-                // Answers that were sent just before are on their way still, and a connection that is closed
-                // takes back what it has not handed to the network. Its peer would not know what became of
-                // its request.
+                // Closing discards unsent data, so give recent replies time to leave. Otherwise the
+                // peer would not learn its request's outcome.
                 time::sleep(LINGERS).await;
             };
             let _ = net.main.runtime.spawn(answered).await;

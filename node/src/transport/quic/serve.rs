@@ -1,4 +1,4 @@
-//! Connections that others make, and the requests that arrive on any.
+//! Accepts incoming connections, and serves requests on all connections.
 
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
@@ -21,14 +21,14 @@ use super::{
     refused, wire,
 };
 
-/// A connection's place, for as long as it lives.
+/// Holds a connection slot until dropped.
 struct ConnectionPermit(Arc<Net>);
 
 impl ConnectionPermit {
-    /// One more, unless there are as many as there may be.
+    /// Takes a slot, unless the limit is reached.
     fn new(net: &Arc<Net>) -> Option<ConnectionPermit> {
         let place = ConnectionPermit(net.clone());
-        // It takes back what was added, also when that was too much.
+        // Dropping the permit undoes the increment, also when over the limit.
         let before = net.connections.fetch_add(1, Ordering::Relaxed);
         (before < net.limits.connections_max).then_some(place)
     }
@@ -40,7 +40,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// A request that is being read, handled or answered, for as long as it lives.
+/// Counts a request as in progress until dropped.
 struct Answering(Arc<Net>);
 
 impl Answering {
@@ -56,7 +56,7 @@ impl Drop for Answering {
     }
 }
 
-/// A place among the handshakes that are under way, for as long as it lives.
+/// Holds a handshake slot until dropped.
 struct Handshake {
     net: Arc<Net>,
     from: IpAddr,
@@ -68,7 +68,7 @@ impl Drop for Handshake {
     }
 }
 
-/// Takes whoever connects, until the endpoint is closed.
+/// Accepts connections until the endpoint is closed.
 pub(super) async fn accept(net: Arc<Net>) {
     let Some(endpoint) = net.main.endpoint() else { return };
     while let Some(incoming) = endpoint.accept().await {
@@ -77,7 +77,7 @@ pub(super) async fn accept(net: Arc<Net>) {
         let handshake = match net.gate.enter(from, is_proven, &net.limits) {
             Entry::Welcome => Some(Handshake { net: net.clone(), from }),
             Entry::Prove => {
-                // Costs a packet and no memory; who forges addresses never comes back.
+                // A retry costs one packet and no memory. A spoofed source cannot answer it.
                 let _ = incoming.retry();
                 continue;
             }
@@ -92,7 +92,7 @@ pub(super) async fn accept(net: Arc<Net>) {
     }
 }
 
-/// A guest: proves itself, says Hello, and is served until its connection ends.
+/// Authenticates an incoming connection, exchanges Hellos, and serves it until it closes.
 async fn receive(
     net: Arc<Net>,
     incoming: quinn::Incoming,
@@ -125,15 +125,15 @@ async fn receive(
     }
 }
 
-/// Why a guest is not served.
+/// Why an incoming connection is not served.
 enum Unwelcome {
-    /// It proved itself and was told why.
+    /// The TLS handshake succeeded, but the peer was refused.
     Refused(Connection, Refused),
-    /// It did not get that far.
+    /// The connection failed before that.
     Failed(ConnectionError),
 }
 
-/// The handshake and the guest's Hello.
+/// Completes the handshake and the Hello exchange.
 async fn welcome(net: &Net, incoming: quinn::Incoming) -> Result<Guest, Unwelcome> {
     let connection = incoming.await.map_err(Unwelcome::Failed)?;
     let Some(node) = dial::proven(&connection) else {
@@ -157,7 +157,7 @@ async fn welcome(net: &Net, incoming: quinn::Incoming) -> Result<Guest, Unwelcom
         }
         Err(Unheard::Refused(refused)) => (Reply::Refused(refused.clone()), Err(refused)),
     };
-    // If it cannot be sent the connection is lost, which whoever serves it finds out.
+    // A send failure means that the connection is lost, which the serving task detects.
     let _ = outbox.send(wire::encode_reply(&stamp, &reply).unwrap_or_default()).await;
     match outcome {
         Ok(hello) => Ok(Guest { connection, hello }),
@@ -168,13 +168,13 @@ async fn welcome(net: &Net, incoming: quinn::Incoming) -> Result<Guest, Unwelcom
     }
 }
 
-/// Why no Hello was heard.
+/// Why no valid Hello was received.
 enum Unheard {
     Refused(Refused),
     Lost,
 }
 
-/// Reads and judges a Hello; returns it with its request's id.
+/// Reads and validates a Hello. Returns it with its request id.
 async fn hear(net: &Net, node: NodeId, inbox: &mut Inbox) -> Result<(u64, Hello), Unheard> {
     let judged = async {
         let envelope = inbox.envelope().await?;
@@ -197,14 +197,14 @@ async fn hear(net: &Net, node: NodeId, inbox: &mut Inbox) -> Result<(u64, Hello)
             })?;
             Ok((request_id, hello))
         }
-        Ok(_) => Err(Unheard::Lost), // The kind was looked at above.
+        Ok(_) => Err(Unheard::Lost), // The kind was checked above.
         Err(ReadMessageError::Lost(_)) => Err(Unheard::Lost),
         Err(ReadMessageError::Wire(error)) => Err(Unheard::Refused(net.refuse(&error))),
     }
 }
 
-/// A peer has come from this address. Connections that lead to others of it may lead to where it was
-/// before it was started anew.
+/// Probes the connections to a peer's other addresses after it has connected from `from`. It may
+/// have restarted at a new address.
 fn doubt_others(net: &Net, node: NodeId, from: IpAddr) {
     let Some(peer) = net.peer(node) else { return };
     for link in &peer.links {
@@ -220,10 +220,10 @@ fn note_hello(net: &Net, hello: &Hello) {
     }
 }
 
-/// Remembers a guest's connection in the place of the one it made before, and lets the link to it
-/// know.
+/// Registers an incoming connection, replacing the previous one, and notifies the link.
 fn note_guest(net: &Net, node: NodeId, class: Class, guest: Guest) {
-    // Peers first, as where they are added: a link learns of each guest once at least.
+    // Lock the peers first, as `set_peer` does, so a link sees each incoming connection at least
+    // once.
     let peers = net.peers.lock();
     if let Some(peer) = peers.get(&node) {
         peer.links[class.index()].peer_came(&guest.connection);
@@ -235,7 +235,7 @@ fn note_guest(net: &Net, node: NodeId, class: Class, guest: Guest) {
     }
 }
 
-/// Lets a peer's links know of the connections that it made before it was a peer.
+/// Gives a new peer's links the connections it opened before it was registered.
 pub(super) fn welcome_guests(net: &Net, peer: &Peer) {
     let guests = net.guests.lock();
     for link in &peer.links {
@@ -246,7 +246,7 @@ pub(super) fn welcome_guests(net: &Net, peer: &Peer) {
     }
 }
 
-/// Answers what arrives on a connection until it ends, whoever made it.
+/// Serves requests on an incoming or outgoing connection until it closes.
 pub(super) async fn serve(
     net: Arc<Net>,
     node: NodeId,
@@ -276,7 +276,7 @@ pub(super) async fn serve(
     };
     futures_util::join!(accept_calls, accept_trunk);
     let error = connection.closed().await;
-    // Replies that came before the end reach their calls first.
+    // Let replies received before the close reach their callers first.
     tokio::task::yield_now().await;
     drop(open);
     let Some(class) = class else { return };
@@ -291,19 +291,19 @@ pub(super) async fn serve(
     }
 }
 
-/// What the requests on one connection share.
+/// State shared by the requests on one connection.
 struct Session {
     net: Arc<Net>,
     node: NodeId,
-    /// Places for the bytes of requests that are being read, handled or answered. (How many those
-    /// may be, QUIC sees to: a stream counts until it is answered, also if its asker gave up.)
+    /// Limits the bytes of in-progress requests. QUIC limits their number: a stream counts until it
+    /// is answered, even if the caller has cancelled.
     bytes: Semaphore,
-    /// Places for the requests that came by the trunk.
+    /// Limits the in-progress requests from the multiplexed stream.
     calls: Arc<Semaphore>,
 }
 
 impl Session {
-    /// Takes the messages of the peer's trunk, or a long reply.
+    /// Reads the peer's multiplexed stream, or a large reply.
     async fn listen(self: Arc<Self>, trunk: Arc<Trunk>, mut inbox: Inbox) {
         if let Err(ReadMessageError::Wire(error)) = self.take_all(&trunk, &mut inbox).await {
             // The start of the next message is unknown.
@@ -335,7 +335,8 @@ impl Session {
         Ok(())
     }
 
-    /// Has a request of the trunk answered. It never waits for a place, since replies come behind it.
+    /// Dispatches a multiplexed request. Never waits for a permit, because replies follow on the
+    /// same stream.
     fn begin(self: &Arc<Self>, trunk: &Arc<Trunk>, envelope: &Envelope, body: Bytes) {
         let (net, cluster) = (&self.net, self.net.cluster());
         let stamp = Stamp { to: self.node, ..Stamp::answering(envelope, cluster, net.node) };
@@ -364,16 +365,16 @@ impl Session {
                 if let Some(mut sent) = trunk.send_apart(pieces).await
                     && this.net.is_closed()
                 {
-                    // A node that stops waits for this.
+                    // Shutdown waits for this.
                     sent.delivered().await;
                 }
             };
-            // A peer that does not take its reply must not keep a place for ever.
+            // A peer that does not read its reply must not hold a permit forever.
             let _ = Box::pin(time::timeout(this.net.limits.message_timeout, sending)).await;
         });
     }
 
-    /// Reads the request on a stream, has it answered, and sends the reply.
+    /// Reads and handles the request on a stream, and sends the reply.
     async fn answer(self: Arc<Self>, send: SendStream, receive: RecvStream) {
         let (mut outbox, mut inbox) = (Outbox::new(send), Inbox::new(receive));
         let mut stamp = self.net.stamp(self.node, ShardId::NONE);
@@ -393,15 +394,15 @@ impl Session {
             Opened::Lost => return,
         };
         let pieces = encode(&stamp, reply.unwrap_or_else(Reply::Refused));
-        // A peer that does not take its reply in time has given up, or should have.
+        // A peer that does not read its reply in time has cancelled, or should have.
         let _ = time::timeout(self.net.limits.message_timeout, outbox.send(pieces)).await;
         if self.net.is_closed.load(Ordering::Relaxed) {
-            // What is not delivered by the end is lost.
+            // Data still undelivered at shutdown is lost.
             let _ = time::timeout(self.net.limits.message_timeout, outbox.delivered()).await;
         }
     }
 
-    /// Reads and judges a request, within what may be read at once and the time it may take.
+    /// Reads and validates a request, within the byte limit and the message timeout.
     async fn open<'a>(
         &'a self,
         inbox: &mut Inbox,
@@ -453,15 +454,15 @@ impl Session {
     }
 }
 
-/// What came on a stream.
+/// The result of reading a request stream.
 enum Opened {
     Request(Envelope, Request),
     Refused(Refused),
-    /// Nothing that could be answered.
+    /// The stream was lost, so no reply is possible.
     Lost,
 }
 
-/// A reply's bytes, or those of a refusal that says why it has none.
+/// Encodes a reply, or a refusal if it cannot be encoded.
 fn encode(stamp: &Stamp, reply: Reply) -> Vec<Bytes> {
     wire::encode_reply(stamp, &reply).unwrap_or_else(|error| {
         let refused = refused(RefusedCode::Failed, error.to_string());

@@ -1,10 +1,11 @@
-//! Connections on which the thread that serves clients sends short calls, and reads their replies, by itself.
+//! Fast path: connections on which the thread that serves clients sends small calls and reads their
+//! replies directly.
 //!
-//! By the lane such a call would go from thread to thread and back, and each of these steps takes longer than a short
-//! message does. A shortcut has no class, so its peer only answers on it. It is used only while the link for
-//! replication has a trunk, and that trunk is used whenever there is no shortcut.
+//! Going through the I/O thread takes two thread handoffs, each slower than a small message. A
+//! fast-path connection has no class, so the peer only replies on it. It is used only while the
+//! replication link has a multiplexed stream, which is also the fallback.
 //!
-//! This path saves 13 % of the processor time of a SET on three nodes (ARCHITECTURE.md, "Special paths").
+//! This path saves 13% of the CPU time of a SET on three nodes (ARCHITECTURE.md, "Special paths").
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -22,12 +23,13 @@ thread_local! {
     static IS_OFFERED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has the short calls of this thread take shortcuts, which its tokio runtime drives. For one thread of a node.
+/// Enables the fast path for this thread's small calls, driven by its tokio runtime. Call on one
+/// thread per node.
 pub fn take_shortcuts() {
     IS_OFFERED.set(true);
 }
 
-/// The socket of a node's shortcuts, which is opened for the first of them.
+/// The node's fast-path endpoint, opened on first use.
 pub(super) struct Shortcuts {
     setup: Setup,
     endpoint: Mutex<Option<Endpoint>>,
@@ -47,7 +49,7 @@ impl Shortcuts {
         endpoint.clone()
     }
 
-    /// Ends all shortcuts.
+    /// Closes all fast-path connections.
     pub(super) fn close(&self) {
         if let Some(endpoint) = self.endpoint.lock().take() {
             endpoint.close(close_code::STOPPING, b"the node stops");
@@ -55,12 +57,13 @@ impl Shortcuts {
     }
 }
 
-/// The shortcut to one peer.
+/// The fast-path connection to one peer.
 #[derive(Default)]
 pub(super) struct Shortcut {
-    /// With the link's generation at the time when it was made. A restart of the peer ends both.
+    /// The connection, and the link's generation when it was opened. A peer restart invalidates
+    /// both.
     open: Option<(Connection, u64)>,
-    /// No other is made before that.
+    /// Earliest time for the next connection attempt.
     dials_from: Option<Instant>,
 }
 
@@ -72,8 +75,8 @@ impl Shortcut {
     }
 }
 
-/// The shortcut to `peer`, whose link is in that `generation`, if this thread takes shortcuts and there is one that
-/// answers. Else one may be begun.
+/// Returns the fast-path stream to `peer`, if enabled on this thread, responsive, and of the link's
+/// `generation`. Otherwise may start connecting.
 pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>, generation: u64) -> Option<Arc<Trunk>> {
     if !IS_OFFERED.get() {
         return None;
@@ -93,7 +96,7 @@ pub(super) fn to(net: &Arc<Net>, peer: &Arc<Peer>, generation: u64) -> Option<Ar
     None
 }
 
-/// Nobody is told of a failure: the link carries the calls as before.
+/// Opens a fast-path connection. Failures are silent: calls keep using the link.
 async fn make(net: Arc<Net>, peer: Arc<Peer>, generation: u64) {
     let places = peer.places();
     let endpoint = net.shortcuts.endpoint(&net);

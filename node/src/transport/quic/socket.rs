@@ -1,4 +1,4 @@
-//! The sockets and how QUIC is tuned on them.
+//! UDP sockets and QUIC tuning.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -19,25 +19,27 @@ use super::udp::LaneRuntime;
 use super::{Limits, NetError};
 use crate::transport::tls::Identity;
 
-/// What a socket may hold: without it, bulk loses packets in bursts and runs at half its rate.
+/// Socket buffer size. With less, bulk transfers lose packets in bursts and run at half speed.
 const UDP_BUFFER_BYTES: usize = 8 << 20;
-/// Assumed until measured: nodes of a cluster stand near each other.
+/// RTT assumed until measured. Cluster nodes are usually close together.
 const INITIAL_RTT: Duration = Duration::from_millis(10);
-/// What one stream, and all of a connection, may have on their way.
+/// Flow control windows per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
-/// So many packets a peer may take without a word: its reply, which comes soon, acknowledges them too.
+/// Packets a peer may receive before it must send an ACK. Its reply usually carries the ACK sooner.
 const UNACKED_PACKETS: u32 = 10;
-/// The peer's trunk, and long replies to what came by ours.
+/// Unidirectional streams: the peer's multiplexed stream, and large replies to our multiplexed
+/// requests.
 const ONE_WAY_STREAMS: u32 = 256;
-/// Packets grow to this where the path carries them. quinn sends ten in one call, and the kernel takes 64 KiB.
+/// Maximum packet size, if the path allows it. quinn sends ten per system call, and the kernel
+/// accepts 64 KiB.
 pub(super) const PACKET_BYTES_MAX: u16 = 6500;
-/// Handshakes that may wait for us to look at them.
+/// Backlog of incoming handshakes.
 const INCOMING_MAX: usize = 256;
-/// What may be kept of their packets meanwhile.
+/// Buffer limit for the packets of that backlog.
 const INCOMING_BYTES_MAX: u64 = 1 << 20;
 
-/// What endpoints are made of.
+/// The configuration from which endpoints are created.
 pub(super) struct Setup {
     pub server: ServerConfig,
     pub client: ClientConfig,
@@ -62,17 +64,16 @@ impl Setup {
         Ok(Setup { server, client, endpoint: endpoint_config(identity) })
     }
 
-    /// An endpoint on `socket`, for whoever connects if `listens`. Call it on the runtime that is
-    /// to drive it.
+    /// Creates an endpoint on `socket`, which accepts connections if `listens`. Call it on the
+    /// runtime that will drive it.
     pub fn endpoint(&self, socket: UdpSocket, listens: bool) -> io::Result<Endpoint> {
         let server = listens.then(|| self.server.clone());
         Endpoint::new(self.endpoint.clone(), server, socket, Arc::new(LaneRuntime))
     }
 }
 
-/// A node that restarts knows nothing of its connections. With a key that is the same at every
-/// start it can tell so to peers that still send on them, and they need not wait for the idle
-/// timeout.
+/// Uses a reset key that is stable across restarts. A restarted node can then send stateless resets
+/// for its old connections, and peers need not wait for the idle timeout.
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &identity.reset_seed());
     let mut config = EndpointConfig::new(Arc::new(key));
@@ -81,14 +82,14 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     config
 }
 
-/// Connection ids of eight bytes by chance. quinn's own carry the mark of the process that drew
-/// them, and what a former process drew would be dropped without a word.
+/// Generates random 8-byte connection ids. quinn's default ids are keyed per process, so packets
+/// for a previous process would be dropped silently.
 struct AnyId(SystemRandom);
 
 impl ConnectionIdGenerator for AnyId {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut id = [0; Self::BYTES];
-        // Where the system has no randomness left no key could have been made either.
+        // If the system RNG failed, key generation would have failed already.
         let _ = self.0.fill(&mut id);
         ConnectionId::new(&id)
     }
@@ -106,15 +107,15 @@ impl AnyId {
     const BYTES: usize = 8;
 }
 
-/// Segmentation offload is as quinn has it.
+/// Segmentation offload keeps quinn's default.
 fn transport_config(limits: &Limits) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(UNACKED_PACKETS));
     let mut mtu = MtuDiscoveryConfig::default();
     if limits.tries_jumbo_frames {
-        // A lost probe must leave room in the window of congestion, or nothing follows it for seconds. So that size
-        // alone is probed, at once, and the first window has the usual ten packets.
+        // A lost probe must not fill the congestion window, or the connection stalls for seconds.
+        // So probe only that size, immediately, with the usual initial window of ten packets.
         mtu.upper_bound(PACKET_BYTES_MAX).minimum_change(PACKET_BYTES_MAX / 2);
         let mut cubic = CubicConfig::default();
         cubic.initial_window(10 * u64::from(PACKET_BYTES_MAX));
@@ -135,7 +136,8 @@ fn transport_config(limits: &Limits) -> TransportConfig {
     config
 }
 
-/// Whether a socket with that address may have an interface for the longest packets. Other machines lose no probes.
+/// Returns whether a socket at `address` may use an interface with jumbo frames. Other machines
+/// skip the probes.
 pub(super) fn has_jumbo_frames(address: SocketAddr) -> bool {
     let interfaces = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let mut mtus = interfaces.filter(|it| it.file_name() != "lo").filter_map(|it| {
@@ -151,7 +153,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<UdpSocket, NetError> {
     Ok(socket.into())
 }
 
-/// The same, without a warning if they are small.
+/// Like `bind`, without the warning about small buffers.
 pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
@@ -163,7 +165,7 @@ pub(super) fn open(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Beyond the machine's limit where this process may do that, up to it otherwise.
+/// Enlarges the buffers: beyond the system limit if the process is privileged, otherwise up to it.
 fn enlarge_buffers(socket: &Socket) {
     use rustix::net::sockopt;
     if sockopt::set_socket_recv_buffer_size_force(socket, UDP_BUFFER_BYTES).is_err() {
@@ -175,7 +177,7 @@ fn enlarge_buffers(socket: &Socket) {
 }
 
 fn warn_of_small_buffers(socket: &Socket) {
-    // The kernel answers with twice what it was asked for: half is for its own books.
+    // The kernel reports twice the requested size. Half is for its bookkeeping.
     let received = socket.recv_buffer_size().unwrap_or(0) / 2;
     let sent = socket.send_buffer_size().unwrap_or(0) / 2;
     if received.min(sent) < UDP_BUFFER_BYTES {

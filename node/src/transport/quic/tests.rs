@@ -1,5 +1,4 @@
-//! Nodes on real sockets of this machine. Their callers are plain threads: no runtime but the
-//! transport's own.
+//! Tests on local sockets. Callers are plain threads, so the only runtimes are the transport's.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -21,7 +20,7 @@ const SECRET: &str = "8f2d6c1e9b3a4f5071829304a5b6c7d8";
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Polls a future on this thread, which is no runtime's.
+/// Blocks on a future without a runtime.
 fn wait<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -63,7 +62,8 @@ fn address(transport: &QuicTransport) -> String {
     transport.local_address().to_string()
 }
 
-/// Answers as the request wants; appends with the node that sent them as their conflict's term.
+/// Returns a handler that answers every request. An append's reply carries the sender's id as its
+/// term.
 fn obliging() -> Arc<dyn Handler> {
     Arc::new(|incoming: Incoming| -> BoxFuture<Result<Reply, Refused>> {
         Box::pin(async move {
@@ -86,7 +86,7 @@ fn log_id(index: u64) -> LogId {
     LogId { term: Term(1), index: LogIndex(index) }
 }
 
-/// Node 1, which knows node 2, which serves.
+/// Starts node 1 with node 2 as its peer. Node 2 has a handler.
 fn pair() -> (QuicTransport, QuicTransport) {
     let (a, b) = (start(1), start(2));
     a.set_peer(NodeId(2), &address(&b));
@@ -117,15 +117,15 @@ fn answer_of_3() -> Result<Reply, CallError> {
     Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(3)))))
 }
 
-/// Asserts that something has taken no longer than it may since then. CI runs a test that was late once more, alone, and
-/// knows it by its first word.
+/// Asserts that less than `limit` has elapsed. CI recognizes the failure by the start of its
+/// message and reruns the test alone.
 #[track_caller]
 fn assert_in_time(since: std::time::Instant, limit: Duration) {
     let took = since.elapsed();
     assert!(took < limit, "it took {took:?}, not {limit:?}");
 }
 
-/// Waits until `holds`, which must be soon.
+/// Waits until `holds` returns true, or panics at the deadline.
 fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let start = std::time::Instant::now();
     while !holds() {
@@ -162,8 +162,8 @@ fn a_call_of_each_class_is_answered() {
     assert_eq!(a.refused(), RefusedCounts::default());
 }
 
-/// Peers of a build that does not know the second address would take both for one, so it is told only
-/// those that do.
+/// Older builds would parse both addresses as one, so the client address is sent only to peers that
+/// support it.
 #[test]
 fn nodes_tell_each_other_where_clients_reach_them() {
     let told = |node: u64, clients: &str| {
@@ -180,14 +180,14 @@ fn nodes_tell_each_other_where_clients_reach_them() {
     assert_eq!(wait(a.call(ask())), answer_of_3());
     assert_eq!(a.client_address(NodeId(2)).as_deref(), Some("outside:6380"));
     assert_eq!(a.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
-    // The next connection says it to the one who was asked.
+    // The dialled node learns it from the next connection.
     assert_eq!(wait(a.call(Call { class: Class::Snapshot, ..ask() })), answer_of_3());
     assert_eq!(b.client_address(NodeId(1)).as_deref(), Some("outside:6379"));
     assert_eq!(a.net.hello(0, 0).address, address(&a));
     assert_eq!(a.peers()[0].address, address(&b));
 }
 
-/// What the group `shard` has its follower hear.
+/// Returns a heartbeat call for `shard`.
 fn beat(shard: u32) -> Call {
     let beat = Beat { shard: ShardId(shard), vote: Vote::default(), prev: None, commit: None };
     let request =
@@ -232,7 +232,7 @@ fn the_heartbeats_of_all_groups_travel_together_and_none_waits_for_a_slow_one() 
                     assert_eq!(groups, [BeatAnswer { shard: ShardId(shard), outcome }]);
                     assert_eq!((sequence, now_ms), (shard.into(), 1000), "round {round}");
                 }
-                // On a busy machine it may have travelled alone, and is told why.
+                // On a busy machine it may be sent alone, and then gets the refusal itself.
                 (4, Err(CallError::Refused { refused, .. })) => {
                     assert_eq!(refused.code, RefusedCode::Unavailable);
                 }
@@ -328,7 +328,7 @@ fn both_sides_ask_over_the_connection_that_one_has_made() {
     let (a, b) = pair();
     a.serve(obliging());
     wait(a.call(ask())).expect("an answer");
-    // Nobody listens there: only the connection that node 1 has made leads to it.
+    // Nothing listens there, so node 1 is reachable only over the connection it opened.
     b.set_peer(NodeId(1), "127.0.0.1:9");
     assert_eq!(wait(b.call(Call { to: NodeId(1), ..ask() })), answer_of_3());
 }

@@ -1,8 +1,10 @@
-//! All short requests and replies that a node has for a peer share one stream, which lasts as long as its connection.
-//! Those of one turn of a thread leave in one write. A call thus needs no stream, task or timer of its own.
+//! Multiplexes all small requests and replies to a peer on one stream, which lasts as long as the
+//! connection. Messages from one event loop iteration are sent in one write. A call thus needs no
+//! stream, task or timer of its own.
 //!
-//! The stream goes one way, and the peer has its own. A reply names its request, so none waits for a slower one. A long
-//! reply gets another such stream. Older builds allow no streams that go one way, and so get no trunk.
+//! The stream is unidirectional, and the peer has its own. Replies carry the request id, so none
+//! waits for a slower one. A large reply gets a separate stream. Older builds allow no
+//! unidirectional streams, and so get no multiplexing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +21,12 @@ use tokio::time::{self, Instant};
 use super::link::{SPEAKS_AFTER, Silence};
 use super::{AbortOnDrop, CallError, Net, NodeId, Outbox, Question, close_code, dial, unreachable};
 
-/// The longest message on a trunk. Others would wait behind a longer one.
+/// Maximum size of a multiplexed message. A larger one would delay the others.
 pub(super) const MESSAGE_BYTES: usize = 32 << 10;
-/// A connection is closed if its peer leaves so much unread.
+/// The connection is closed if the peer leaves this much unread.
 const UNSENT_BYTES_MAX: usize = 64 << 20;
 
-/// Whether a message may travel on a trunk.
+/// Returns whether a message is small enough to be multiplexed.
 pub(super) fn is_short(envelope: &Envelope) -> bool {
     envelope::BYTES + envelope.body_len() <= MESSAGE_BYTES
 }
@@ -56,7 +58,8 @@ struct Waiting {
     reply: oneshot::Sender<Option<(Envelope, Bytes)>>,
 }
 
-/// A trunk in use. Dropping it breaks the calls that wait, also when their runtime ends.
+/// Owns an open multiplexed stream. Dropping it fails the pending calls, including at runtime
+/// shutdown.
 pub(super) struct OpenTrunk {
     pub trunk: Arc<Trunk>,
     net: Arc<Net>,
@@ -64,7 +67,7 @@ pub(super) struct OpenTrunk {
 }
 
 impl OpenTrunk {
-    /// Opens the trunk of a connection on this thread's runtime, if the peer allows one.
+    /// Opens a connection's multiplexed stream on the current runtime, if the peer allows it.
     pub fn new(net: &Arc<Net>, to: NodeId, connection: &Connection) -> Option<OpenTrunk> {
         let stream = connection.open_uni().now_or_never()?.ok()?;
         let (state, has_unsent, has_earlier_deadline) = Default::default();
@@ -90,7 +93,7 @@ impl Drop for OpenTrunk {
     }
 }
 
-/// Forgets a call when its caller gives up.
+/// Removes a pending call when its caller is cancelled.
 struct Asked<'t>(&'t Trunk, u64);
 
 impl Drop for Asked<'_> {
@@ -105,7 +108,7 @@ impl Trunk {
         self.state.lock().is_late
     }
 
-    /// Sends a short request, and returns the reply as it came. Any executor may poll it.
+    /// Sends a small request and returns the undecoded reply. Any executor may poll it.
     pub async fn ask(
         &self,
         question: &Question,
@@ -151,12 +154,12 @@ impl Trunk {
         let call = state.calls.remove(&envelope.request_id);
         drop(state);
         if let Some(call) = call {
-            // The caller may just have given up.
+            // The caller may just have been cancelled.
             let _ = call.reply.send(Some((envelope, body)));
         }
     }
 
-    /// Sends a short reply.
+    /// Sends a small reply.
     pub fn send(&self, pieces: &[Bytes]) {
         self.queue(self.state.lock(), pieces);
     }
@@ -183,7 +186,8 @@ impl Trunk {
     async fn keep_writing(self: Arc<Self>, mut stream: SendStream) {
         loop {
             self.has_unsent.notified().await;
-            // A reply wakes a task that wakes another. Their messages belong to the same turn.
+            // A reply wakes a task that wakes another. Yield so that their messages share one
+            // write.
             tokio::task::yield_now().await;
             let unsent = std::mem::take(&mut self.state.lock().unsent);
             if stream.write_chunk(unsent.into()).await.is_err() {
@@ -210,7 +214,8 @@ impl Trunk {
         }
     }
 
-    /// Ends the calls that have timed out. Returns when to check again, by `latest`, if others wait.
+    /// Fails the calls that have timed out. If others are pending, returns the next check time, at
+    /// most `latest`.
     fn end_overdue(&self, latest: Instant) -> Option<Instant> {
         let (now, mut state) = (Instant::now(), self.state.lock());
         let overdue: Vec<_> = state.calls.extract_if(.., |_, call| call.due <= now).collect();
@@ -219,7 +224,7 @@ impl Trunk {
         state.is_late |= !overdue.is_empty();
         drop(state);
         for (_, call) in overdue {
-            // The caller may just have given up.
+            // The caller may just have been cancelled.
             let _ = call.reply.send(None);
         }
         next

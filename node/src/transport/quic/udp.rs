@@ -1,9 +1,9 @@
-//! The UDP socket of an endpoint, as quinn wants it.
+//! UDP socket adapter for quinn.
 //!
-//! quinn's own for tokio costs a small message twice its system calls: the kernel reports that there is
-//! room to send after each packet that has left, which wakes the thread for nothing, and each packet that
-//! arrives is followed by a look for another one. This one asks for room only where there was none, and
-//! takes a batch that is not full for all there is.
+//! quinn's tokio socket doubles the system calls for a small message: the kernel reports
+//! writability after every packet, causing a spurious wakeup, and every received packet is followed
+//! by another read. This one polls for writability only after a send would block, and treats a
+//! partial batch as a drained socket.
 
 use std::fmt;
 use std::future::Future;
@@ -22,7 +22,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::socket::PACKET_BYTES_MAX;
 
-/// tokio, with sockets of this kind.
+/// quinn's tokio runtime, with this module's sockets.
 #[derive(Debug)]
 pub(super) struct LaneRuntime;
 
@@ -62,12 +62,12 @@ fn register(
 struct Socket {
     socket: AsyncFd<std::net::UdpSocket>,
     state: UdpSocketState,
-    /// The kernel had no room for the last packet.
+    /// The last send found the socket buffer full.
     is_full: AtomicBool,
 }
 
 impl Socket {
-    /// Waits until the kernel has room for a packet.
+    /// Waits until the socket is writable.
     async fn await_room(self: Arc<Self>) -> io::Result<()> {
         let another = self.socket.get_ref().try_clone()?;
         let another = register(another, Interest::WRITABLE)?;
@@ -101,7 +101,7 @@ impl AsyncUdpSocket for Socket {
             match self.state.recv(self.socket.get_ref().into(), bufs, meta) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
                 received => {
-                    // The kernel reports the next packet anew.
+                    // The socket is drained. The next packet triggers a new readiness event.
                     if received.as_ref().is_ok_and(|count| *count < bufs.len()) {
                         ready.clear_ready();
                     }
@@ -124,12 +124,13 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        // quinn multiplies this by the longest packet for a buffer's size. The kernel joins no more than that.
+        // quinn sizes its buffer as this times the maximum packet size. The kernel never coalesces
+        // more than that.
         self.state.gro_segments().min((96_usize << 10).div_ceil(PACKET_BYTES_MAX.into()))
     }
 }
 
-/// A connection's wait for room.
+/// Polls the socket for writability on behalf of one connection.
 struct Poller {
     socket: Arc<Socket>,
     room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,

@@ -1,4 +1,4 @@
-//! Peers that vanish, restart, stay silent or are slow; what a caller learns of it.
+//! What callers see when peers vanish, restart, go silent or are slow.
 
 use std::collections::HashMap;
 use std::net::UdpSocket;
@@ -14,7 +14,7 @@ fn silent() -> Arc<dyn Handler> {
     })
 }
 
-/// Polls a call once, so that it is on its way, on a thread that waits for what becomes of it.
+/// Starts a call on its own thread and waits until it is in flight.
 fn on_its_way(a: &QuicTransport, call: Call) -> std::thread::JoinHandle<Result<Reply, CallError>> {
     let future = a.call(call);
     let waiting = a.peers()[0].links[0].waiting_calls;
@@ -31,7 +31,7 @@ fn restart(node: u64, listen: SocketAddr) -> QuicTransport {
     transport
 }
 
-/// Takes a node off the network as a machine goes that is switched off; its port stays silent.
+/// Simulates a power-off: drops the node and keeps its port bound but silent.
 fn silence(node: QuicTransport) -> UdpSocket {
     let there = node.local_address();
     drop(node);
@@ -131,14 +131,14 @@ fn a_peer_that_was_never_there_is_unreachable_and_not_asked_too_often() {
     }
     assert_in_time(start, Duration::from_millis(250));
     assert_eq!(a.peers()[0].links[0].state, LinkState::BackingOff);
-    // A shorter deadline than the attempt takes: still nothing was sent.
+    // The deadline expires during the connection attempt, so nothing was sent.
     let deadline = Duration::from_millis(20);
     assert!(unreachable(wait(a.call(Call { deadline, class: Class::Snapshot, ..ask() }))));
     let nobody = wait(a.call(Call { to: NodeId(8), ..ask() }));
     assert!(matches!(nobody, Err(CallError::Unreachable { to: NodeId(8), .. })), "{nobody:?}");
 }
 
-/// A node that has given up calling node 2 for a long while, and where that was to be.
+/// Returns a node in a long backoff for node 2, and node 2's address.
 fn pausing() -> (QuicTransport, SocketAddr) {
     let mut long = options(1);
     long.limits.connect_timeout = Duration::from_millis(200);
@@ -166,7 +166,7 @@ fn a_peer_that_comes_by_itself_ends_the_pause() {
     }
 }
 
-/// A follower that comes back dials no heartbeats: it waits for its leader's.
+/// A returning follower opens no heartbeat connection. It waits for the leader's.
 #[test]
 fn a_peer_that_says_anything_ends_the_pauses_of_all_classes() {
     let (a, there) = pausing();
@@ -177,7 +177,7 @@ fn a_peer_that_says_anything_ends_the_pauses_of_all_classes() {
     }
 }
 
-/// Its old address is silent, and the connection to it would be for as long as it may be idle.
+/// The old address is silent, so its connection would otherwise last until the idle timeout.
 #[test]
 fn a_peer_that_comes_from_another_address_is_looked_for_there() {
     let mut patient = options(1);
@@ -189,7 +189,7 @@ fn a_peer_that_comes_from_another_address_is_looked_for_there() {
     for class in Class::ALL {
         wait(a.call(Call { class, ..ask() })).expect("an answer");
     }
-    // Closed without a word, and nobody says that nobody is there.
+    // No close notification and no ICMP error.
     let _silent = silence(b);
     let port = UdpSocket::bind("127.0.0.2:0").expect("a port");
     let listen = port.local_addr().expect("an address");
@@ -204,18 +204,18 @@ fn a_peer_that_comes_from_another_address_is_looked_for_there() {
     }
 }
 
-/// A way to a peer that can be made to lose packets.
+/// A relayed network path that can drop or delay packets.
 #[derive(Default)]
 struct Way {
     is_closed: AtomicBool,
-    /// Whoever came first is to come from another port from now on: what it had connected is lost.
+    /// Moves the first client to a new source port, which breaks its connections.
     is_moved: AtomicBool,
-    /// Milliseconds that a packet takes, there or back.
+    /// One-way delay in milliseconds.
     delay_ms: AtomicU64,
 }
 
 impl Way {
-    /// Has a packet sent when it would arrive.
+    /// Sends a packet after the configured delay.
     fn carry(&self, packet: &[u8], send: impl FnOnce(&[u8]) + Send + 'static) {
         match self.delay_ms.load(Ordering::Relaxed) {
             0 => send(packet),
@@ -230,7 +230,7 @@ impl Way {
     }
 }
 
-/// Carries packets between whoever sends to it and `to`. Its threads end with the test's process.
+/// Relays packets between any client and `to`. Its threads run until the process exits.
 fn relay(to: SocketAddr) -> (SocketAddr, Arc<Way>) {
     let (front, way) = (UdpSocket::bind(any_port()).expect("a port"), Arc::new(Way::default()));
     let (here, between) = (front.local_addr().expect("an address"), way.clone());
@@ -252,7 +252,7 @@ fn relay(to: SocketAddr) -> (SocketAddr, Arc<Way>) {
             if !between.is_closed.load(Ordering::Relaxed) {
                 let back = Arc::downgrade(back);
                 between.carry(&packet[..len], move |packet| {
-                    // What cannot be sent is lost, as packets may be.
+                    // A failed send counts as packet loss.
                     let _ = back.upgrade().map(|back| back.send(packet));
                 });
             }
@@ -275,7 +275,7 @@ fn carry_back(from: &Weak<UdpSocket>, front: &UdpSocket, guest: SocketAddr, way:
     }
 }
 
-/// QUIC by itself repeats a request up to as long after that as there was no way.
+/// QUIC alone could take as long as the outage lasted to retransmit the request.
 #[test]
 #[ignore = "slow"]
 fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
@@ -291,21 +291,21 @@ fn what_was_asked_while_there_was_no_way_is_answered_soon_after() {
         way.is_closed.store(false, Ordering::Relaxed);
         let since = Instant::now();
         let outcome = call.join().expect("a thread");
-        // A little more silence, and the connection is given up.
+        // A slightly longer outage would close the connection.
         assert!(outcome.is_ok(), "{outcome:?}");
         assert_eq!(outcome, answer_of_3());
         assert_in_time(since, Duration::from_millis(400));
     }
 }
 
-/// Whoever says how far the peers are has them connected to.
+/// Distant peers are reachable once the limits account for their round-trip time.
 #[test]
 #[ignore = "slow"]
 fn a_peer_on_another_continent_is_reached() {
     const ROUND_TRIP: Duration = Duration::from_millis(700);
     let near = options(1).limits;
     let far = near.clone().farther(ROUND_TRIP);
-    // Both sides are told the distance, as all nodes of a cluster are.
+    // Both sides use the same limits, as in a real cluster.
     let b =
         QuicTransport::start(Options { limits: far.clone(), ..options(2) }).expect("a transport");
     b.serve(obliging());
@@ -419,7 +419,7 @@ fn calls_during_restarts_are_answered_broken_or_unreachable() {
     assert!(caller.join().expect("no other outcome") > 0);
 }
 
-/// A name may stand for several addresses, and a host that is down says nothing.
+/// A name may resolve to several addresses, and a host that is down does not respond.
 #[test]
 fn a_silent_address_does_not_take_the_time_of_the_next() {
     let (a, b) = pair();
@@ -436,7 +436,7 @@ fn a_silent_address_does_not_take_the_time_of_the_next() {
     assert_eq!(node, NodeId(2));
 }
 
-/// Not every name server that is dead says so.
+/// A dead name server does not always return an error.
 #[test]
 fn a_name_that_is_not_found_any_more_leads_where_it_led() {
     let (a, b) = pair();
@@ -476,7 +476,7 @@ fn secrets_are_changed_without_a_pause() {
         transport.serve(obliging());
         transport
     };
-    // One step of the change lies between any two nodes that meet.
+    // Any two nodes are at most one rotation step apart.
     let steps = [old.to_owned(), format!("{old},{new}"), format!("{new}, {old}"), new.to_owned()];
     let meet = |a: &String, b: &String| {
         let (a, b) = (node(1, a.clone()), node(2, b.clone()));

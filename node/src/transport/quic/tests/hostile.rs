@@ -1,5 +1,5 @@
-//! Whoever finds the peer port: rubbish, floods, strangers and liars. Each is refused and counted,
-//! and the cluster's own calls go on.
+//! Hostile traffic on the peer port: garbage, floods, untrusted clients and false identities. Each
+//! is refused and counted while the cluster's own calls keep working.
 
 use std::net::UdpSocket;
 
@@ -16,7 +16,7 @@ use crate::ops::entropy::{self, Seeds};
 
 const OTHER_SECRET: &str = "00112233445566778899aabbccddeeff";
 
-/// A program that speaks QUIC and TLS as a node does, and whatever it likes on top.
+/// A client that uses a node's QUIC and TLS setup but sends arbitrary bytes.
 struct Impostor {
     runtime: tokio::runtime::Runtime,
     connection: Connection,
@@ -32,7 +32,7 @@ fn quic_client(config: rustls::ClientConfig) -> quinn::ClientConfig {
 }
 
 impl Impostor {
-    /// Connects; the handshake ends well as far as this side can see.
+    /// Connects. The handshake must succeed from this side's point of view.
     fn connect(client: quinn::ClientConfig, to: &QuicTransport) -> Impostor {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -50,18 +50,18 @@ impl Impostor {
         Impostor::connect(client_of(&options(node).identity), to)
     }
 
-    /// The answer to these bytes on a stream of their own.
+    /// Sends `bytes` on a new stream and returns the reply.
     fn say(&self, bytes: &[u8]) -> Result<(Envelope, Bytes), String> {
         self.runtime.block_on(async {
             let (send, receive) = self.connection.open_bi().await.map_err(|e| e.to_string())?;
             let mut outbox = Outbox::new(send);
-            // It may be stopped half-way; what counts is the answer.
+            // The peer may stop the stream early. Only the reply matters.
             let _ = outbox.send(vec![Bytes::copy_from_slice(bytes)]).await;
             hear(receive).await
         })
     }
 
-    /// The refusal that these bytes meet.
+    /// Sends `bytes` and returns the expected refusal.
     fn refusal_of(&self, bytes: &[u8]) -> Refused {
         let (envelope, body) = self.say(bytes).expect("an answer");
         match wire::decode_reply(&envelope, Kind::Refused, body) {
@@ -70,7 +70,7 @@ impl Impostor {
         }
     }
 
-    /// Says Hello as `hello` does, and must be let in.
+    /// Sends `hello` and asserts that it is accepted.
     fn introduce(&self, hello: Hello) {
         let bytes = request(hello.node.0, CLUSTER, &Request::Hello(hello));
         let (envelope, _) = self.say(&bytes).expect("an answer");
@@ -114,7 +114,7 @@ fn still_answers(a: &QuicTransport) {
     }
 }
 
-/// Bytes by chance, from a seed that a failing test prints.
+/// Random bytes, from a seed that a failing test prints.
 struct Chance(Seeds);
 
 impl Chance {
@@ -157,7 +157,7 @@ fn datagrams_of_rubbish_disturb_nobody() {
     assert_eq!(a.peers()[0].links[0].reconnects, 0);
 }
 
-/// First packets of handshakes that will never go on.
+/// Returns Initial packets of handshakes that never continue.
 fn first_packets(count: usize) -> Vec<Vec<u8>> {
     let client = client_of(&options(9).identity);
     let runtime =
@@ -166,7 +166,7 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
     let endpoint = Endpoint::client(any_port()).expect("an endpoint");
     let mut packet = [0; 2000];
     let one = |_| {
-        // Each to a socket of its own, which takes the first and no later one.
+        // Use a new socket each time, to capture only the first packet.
         let sink = runtime.block_on(tokio::net::UdpSocket::bind(any_port())).expect("a socket");
         let there = sink.local_addr().expect("its address");
         let connecting = endpoint.connect_with(client.clone(), there, tls::NAME_OF_ANY);
@@ -178,8 +178,8 @@ fn first_packets(count: usize) -> Vec<Vec<u8>> {
     (0..count).map(one).collect()
 }
 
-/// A quarter of the places for those who have not proved themselves yet is for addresses of known peers, and another
-/// address has eight.
+/// A quarter of the handshake slots are reserved for known peer addresses. Any other address gets
+/// eight.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
 #[ignore = "slow"]
@@ -194,7 +194,7 @@ fn a_flood_of_handshakes_takes_a_bounded_place_and_is_counted() {
         socket.send_to(packet, b.local_address()).expect("sent");
     }
     eventually("the flood has arrived", || b.net.gate.waiting() >= 32);
-    // Who comes now must show that its address is its own, and is let in.
+    // A new client must pass address validation, and is then admitted.
     let a = start(1);
     a.set_peer(NodeId(2), &address(&b));
     still_answers(&a);
@@ -212,13 +212,12 @@ fn handshakes_above_the_bound_are_refused() {
     for packet in first_packets(20) {
         socket.send_to(&packet, b.local_address()).expect("sent");
     }
-    // Two more places are for peers.
+    // Two more slots are reserved for peers.
     eventually("fourteen are refused", || b.refused().busy == 14);
     assert_eq!(b.net.gate.waiting(), 6);
 }
 
-/// Between a client and `to`, seen there under a stranger's address: passes everything on to it, and
-/// of what comes back only the demand to show that the address is the client's own.
+/// Relays a client's packets to `to` from an unknown address, and passes back only Retry packets.
 fn silencing(to: SocketAddr) -> SocketAddr {
     let stranger = UdpSocket::bind("127.0.0.2:0").expect("a socket");
     let near = UdpSocket::bind(any_port()).expect("a socket");
@@ -248,7 +247,7 @@ fn silencing(to: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Strangers who begin handshakes, show that their address is their own, and go silent.
+/// Unknown clients start handshakes, pass address validation, and go silent.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
 fn strangers_that_go_silent_do_not_keep_a_peer_out() {
@@ -300,7 +299,7 @@ fn nodes_with_different_secrets_do_not_talk() {
     still_answers(&a);
 }
 
-/// Believes everyone.
+/// Accepts any server certificate.
 #[derive(Debug)]
 struct Credulous;
 
@@ -339,7 +338,7 @@ impl ServerCertVerifier for Credulous {
     }
 }
 
-/// Has nothing to prove itself with.
+/// Offers no client certificate.
 #[derive(Debug)]
 struct NoCertificate;
 
@@ -461,7 +460,7 @@ fn a_node_of_no_cluster_may_introduce_itself_and_no_more() {
     };
     let request = Request::Introduce(introduce.clone());
     let met = wait(newcomer.call(Call { request, ..ask() }));
-    // The reply comes from a cluster, and may.
+    // The reply carries a cluster id, which is allowed.
     assert_eq!(met, Ok(Reply::Introduce(introduce)));
     let refused = wait(newcomer.call(ask()));
     assert!(
@@ -485,7 +484,7 @@ fn claims_of_another_identity_are_refused() {
         assert_eq!(refused.code, RefusedCode::Identity, "{}", refused.text);
         assert!(matches!(impostor.end(), ConnectionError::ApplicationClosed(_)));
     }
-    // Later, when it has been let in as who it is.
+    // After it has been accepted under its real identity.
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let refused = impostor.refusal_of(&request(5, CLUSTER, &read));
@@ -560,7 +559,8 @@ fn streams_of_rubbish_are_refused_one_by_one() {
             chance.bytes(len)
         } else {
             let mut bytes = good.clone();
-            // Not the shard (56..60): any is as good as another. Its checksum does not fit then.
+            // Even a flip in the shard field (56..60), where any value is valid, breaks the
+            // checksum.
             bytes[chance.below(good.len())] ^= 1 << chance.below(8);
             bytes
         };
@@ -597,7 +597,7 @@ fn a_slow_stream_is_not_waited_for() {
 #[test]
 fn a_request_that_was_given_up_half_way_is_no_fault() {
     let (a, b) = pair();
-    // A sender that holds little itself: the request is given up in its middle.
+    // A small send window ensures that the request is cancelled midway.
     let mut client = client_of(&options(9).identity);
     let mut narrow = quinn::TransportConfig::default();
     narrow.send_window(64 << 10);
@@ -611,7 +611,7 @@ fn a_request_that_was_given_up_half_way_is_no_fault() {
         let sending = outbox.send(vec![Bytes::from(long)]);
         assert!(time::timeout(Duration::from_millis(5), sending).await.is_err(), "all was sent");
         drop(outbox);
-        // Time for what was sent to arrive and be judged.
+        // Let the sent bytes arrive and be validated.
         time::sleep(Duration::from_millis(300)).await;
     });
     impostor.say(&request(9, CLUSTER, &ask().request)).expect("an answer");
@@ -633,7 +633,7 @@ fn one_peer_cannot_take_more_places_than_it_has() {
     let impostor = Impostor::of_node(9, &b);
     impostor.introduce(hello_of(9));
     let read = Bytes::from(request(9, CLUSTER, &ask().request));
-    // Given up by the one who asks, they are still being handled.
+    // Requests cancelled by the caller are still being handled.
     let give_up_many = async {
         loop {
             let (send, mut receive) = impostor.connection.open_bi().await.expect("a stream");

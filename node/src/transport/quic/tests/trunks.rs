@@ -1,4 +1,4 @@
-//! Short calls that share a stream.
+//! Tests of small calls multiplexed on one stream.
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
@@ -16,7 +16,7 @@ fn about(shard: u32) -> Call {
     Call { shard: ShardId(shard), ..ask() }
 }
 
-/// Never answers for shard 0, panics for shard 1, and has a long reply for shard 2.
+/// Never replies for shard 0, panics for shard 1, and returns a large reply for shard 2.
 fn moody() -> Arc<dyn Handler> {
     Arc::new(|incoming: Incoming| -> BoxFuture<Result<Reply, Refused>> {
         match incoming.shard.0 {
