@@ -117,8 +117,7 @@ fn answer_of_3() -> Result<Reply, CallError> {
     Ok(Reply::ReadIndex(ReadIndex::At(Some(log_id(3)))))
 }
 
-/// Asserts that less than `limit` has elapsed. CI recognizes the failure by the start of its
-/// message and reruns the test alone.
+/// Asserts that less than `limit` has elapsed since `since`.
 #[track_caller]
 fn assert_in_time(since: std::time::Instant, limit: Duration) {
     let took = since.elapsed();
