@@ -1,10 +1,9 @@
-//! How much memory the control groups of this process allow: a container's, a service's, or those of
-//! whatever these are part of. Source: the kernel's `admin-guide/cgroup-v1/memory.rst` and
-//! `admin-guide/cgroup-v2.rst`, proc(5) for `mountinfo`.
+//! The memory limit imposed by this process's cgroups and their ancestors. Sources: the kernel's
+//! `admin-guide/cgroup-v1/memory.rst` and `admin-guide/cgroup-v2.rst`, and proc(5) for `mountinfo`.
 
 use std::path::{Path, PathBuf};
 
-/// The lowest limit in bytes, if there is any. `read` gives the text of a file, if it is there.
+/// Returns the lowest limit in bytes, if any. `read` returns a file's contents, if it exists.
 pub fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
@@ -12,9 +11,9 @@ pub fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     mounts.filter_map(|mount| mount.limit(&groups, &read)).min()
 }
 
-/// Where groups that count memory are to be seen.
+/// A mounted cgroup hierarchy that accounts for memory.
 struct Mount {
-    /// The group that is seen at `at`.
+    /// The cgroup mounted at `at`.
     root: String,
     at: PathBuf,
     version: Version,
@@ -27,8 +26,8 @@ enum Version {
 }
 
 impl Mount {
-    /// A line of `mountinfo`: id, parent, device, root, where, options, any number of fields, a dash, type,
-    /// source, and options of the file system.
+    /// Parses a `mountinfo` line: id, parent, device, root, mount point, options, optional fields,
+    /// a dash, type, source, file system options.
     fn parse(line: &str) -> Option<Mount> {
         let (mount, system) = line.split_once(" - ")?;
         let mut system = system.split(' ');
@@ -45,7 +44,7 @@ impl Mount {
     /// The lowest limit from this process's own group up to the mount's.
     fn limit(&self, groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let own = self.own_group(groups)?;
-        // Seen from another namespace the two have nothing in common, and the mount is what is ours.
+        // From another namespace the paths share no prefix, and the mount is our own cgroup.
         let below = Path::new(&own).strip_prefix(&self.root).unwrap_or(Path::new(""));
         let below = if own.contains("/..") { Path::new("") } else { below };
         let group = self.at.join(below);
@@ -69,13 +68,13 @@ impl Mount {
     }
 
     fn limit_of(&self, group: &Path, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
-        // "max" is none, and so is a number that no machine has.
+        // "max" means unlimited, as does a number larger than any machine's memory.
         let number = |name| read(&group.join(name))?.trim().parse::<u64>().ok();
         match self.version {
-            // Above `high` a group is slowed down until it is of no use.
+            // Above `high` a cgroup is throttled until it is unusable.
             Version::V2 => number("memory.max").into_iter().chain(number("memory.high")).min(),
             Version::V1 => {
-                // What counts of the groups above, those that cannot be seen from here among them.
+                // The effective limit of the ancestors, including those not visible from here.
                 let above = read(&group.join("memory.stat")).and_then(|stat| {
                     let field =
                         |line: &str| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok();
@@ -87,7 +86,7 @@ impl Mount {
     }
 }
 
-/// A path of `mountinfo`, which writes blanks and backslashes as octal numbers.
+/// Decodes the octal escapes that `mountinfo` uses for whitespace and backslashes.
 fn unescaped(path: &str) -> String {
     let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     codes.iter().fold(path.to_owned(), |path, (code, meant)| path.replace(code, meant))
@@ -107,7 +106,7 @@ mod tests {
     const CGROUP: &str = "/proc/self/cgroup";
     const MOUNTS: &str = "/proc/self/mountinfo";
     const UNLIMITED: &str = "9223372036854771712\n";
-    /// Docker with version 1, in the host's namespace of groups.
+    /// Docker with cgroup v1, in the host's cgroup namespace.
     const V1_CONTAINER: &str = "\
 2041 2029 0:131 / /proc rw,nosuid,nodev,noexec,relatime - proc proc rw
 2044 2043 0:30 /docker/abc /sys/fs/cgroup/cpu,cpuacct ro,nosuid master:11 - cgroup cgroup rw,cpu,cpuacct
@@ -123,7 +122,7 @@ mod tests {
         assert_eq!(limit(&rows), Some(256 << 20));
         // In a namespace of its own the group is the root, and the mount shows it.
         assert_eq!(limit(&[(CGROUP, "12:memory:/\n"), rows[1], rows[2]]), Some(256 << 20));
-        // The limit is a pod's, above what can be seen.
+        // The limit is set on the pod, an invisible ancestor.
         let stat = "cache 0\nhierarchical_memory_limit 134217728\nhierarchical_memsw_limit 1\n";
         let pod =
             [rows[0], rows[1], (file, UNLIMITED), ("/sys/fs/cgroup/memory/memory.stat", stat)];
@@ -142,7 +141,7 @@ mod tests {
             (vec![(service, "max\n"), (slice, "536870912\n")], Some(512 << 20)),
             (vec![(service, "1073741824\n"), (high, "268435456\n")], Some(256 << 20)),
             (vec![(service, "max\n"), (slice, "max\n")], None),
-            // Another's.
+            // An unrelated cgroup.
             (vec![("/sys/fs/cgroup/other.slice/memory.max", "1\n")], None),
         ] {
             assert_eq!(limit(&[vec![own, mounts], files.clone()].concat()), wanted, "{files:?}");

@@ -1,5 +1,5 @@
-//! Services that delete a node's data behind its back: systemd, when a service ends, and logind, when a user has
-//! logged out. Source: systemd.exec(5) on `RemoveIPC=`, `DynamicUser=`, `PrivateTmp=` and
+//! Detects whether systemd (when the service stops) or logind (when the user logs out) will delete
+//! the node's data. Sources: systemd.exec(5) on `RemoveIPC=`, `DynamicUser=`, `PrivateTmp=` and
 //! `RuntimeDirectory=`, logind.conf(5), and "Users, Groups, UIDs and GIDs on systemd Systems".
 
 use std::collections::BTreeMap;
@@ -7,12 +7,12 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-/// The users that `DynamicUser=` makes for as long as a service runs.
+/// The UIDs that `DynamicUser=` allocates.
 const DYNAMIC_UIDS: RangeInclusive<u32> = 61_184..=65_519;
-/// Up to there users are the system's, whose files logind leaves alone.
+/// The highest UID of a system user. logind leaves their files alone.
 const SYSTEM_UID_MAX: u32 = 999;
 
-/// Where systemd looks for units, the first before the others.
+/// systemd's unit search path, in order of precedence.
 const UNITS: &[&str] = &[
     "run/systemd/transient",
     "etc/systemd/system",
@@ -25,7 +25,7 @@ const UNITS: &[&str] = &[
 const CONFIGURATIONS: &[&str] =
     &["etc/systemd", "run/systemd", "usr/local/lib/systemd", "usr/lib/systemd"];
 
-/// Who will delete the data in `dir`, and what to do about it. None where nobody is known to.
+/// Returns a warning, with a remedy, if systemd or logind will delete the data in `dir`.
 pub fn threat(dir: &Path) -> Option<String> {
     let host = Host {
         root: "/".into(),
@@ -35,13 +35,13 @@ pub fn threat(dir: &Path) -> Option<String> {
     host.threat(&dir.canonicalize().ok()?)
 }
 
-/// What it depends on.
+/// The host properties that the check depends on.
 struct Host {
-    /// Where its files are.
+    /// The file system root.
     root: PathBuf,
     /// The user that this process runs as.
     uid: u32,
-    /// What systemd says of `RuntimeDirectory=`: paths with colons between them.
+    /// The colon-separated paths of the unit's `RuntimeDirectory=`.
     runtime_directories: String,
 }
 
@@ -95,8 +95,8 @@ impl Host {
         fs::read_to_string(self.path(path)).unwrap_or_default()
     }
 
-    /// Whether `dir` is in a /tmp that the service has to itself. A line of `mountinfo` is: id, parent,
-    /// device, root, where, and more.
+    /// Whether `dir` is in the service's private /tmp. A `mountinfo` line starts with: id, parent,
+    /// device, root, mount point.
     fn is_private_tmp(&self, dir: &Path) -> bool {
         let mounts = self.read("proc/self/mountinfo");
         let mounts = mounts.lines().filter_map(|line| {
@@ -107,7 +107,7 @@ impl Host {
         holding.is_some_and(|(root, _)| root.contains("/systemd-private-"))
     }
 
-    /// Whether this process's unit says yes to something.
+    /// Whether this process's unit enables the boolean setting `name`.
     fn unit_says(&self, name: &str) -> bool {
         let groups = self.read("proc/self/cgroup");
         let mut parts = groups.lines().flat_map(|line| line.split('/'));
@@ -117,16 +117,16 @@ impl Host {
         files.into_iter().flatten().any(|file| self.says(UNITS, &file, name) == Some(true))
     }
 
-    /// Whether logind deletes what users have in /dev/shm: it does unless it is told not to.
+    /// Whether logind deletes users' files in /dev/shm, which is its default.
     fn logind_removes(&self) -> bool {
         self.says(CONFIGURATIONS, "logind.conf", "RemoveIPC") != Some(false)
     }
 
-    /// What a file of systemd's, or the last of its drop-ins, says to a question.
+    /// Reads a boolean setting from a systemd file and its drop-ins. The last assignment wins.
     fn says(&self, directories: &[&str], file: &str, name: &str) -> Option<bool> {
         let find = |directory: &&str| fs::read_to_string(self.path(directory).join(file)).ok();
         let mut texts = vec![directories.iter().find_map(find).unwrap_or_default()];
-        // One that comes first hides those of its name behind it.
+        // A drop-in shadows those of the same name in later directories.
         let mut drop_ins = BTreeMap::new();
         for directory in directories.iter().rev() {
             let found = fs::read_dir(self.path(directory).join(format!("{file}.d")));
@@ -154,7 +154,7 @@ impl Host {
             let name = user.next()?;
             (user.nth(1)? == number).then(|| name.to_owned())
         });
-        // Those of a directory service are not in there.
+        // Users from a directory service are not in /etc/passwd.
         let session = self.read(&format!("run/systemd/users/{number}"));
         let logged_in = session.lines().find_map(|line| line.strip_prefix("NAME="));
         name.or_else(|| logged_in.map(str::to_owned)).unwrap_or(number)
@@ -170,7 +170,7 @@ mod tests {
     const PASSWD: (&str, &str) =
         ("etc/passwd", "root:x:0:0::/:/bin/sh\nann:x:1000:1000::/home/ann:/bin/sh\n");
 
-    /// The first word of the threat to `dir` on a machine with these files, for a process of this user.
+    /// Returns the first word of the warning for `dir`, given a UID and the host's files.
     fn who(dir: &str, uid: u32, files: &[(&str, &str)]) -> Option<String> {
         let root = tempfile::tempdir().expect("a directory");
         for (path, text) in files {
@@ -200,7 +200,7 @@ mod tests {
                 false,
             ),
             (shm, 998, vec![SERVICE, unit("[Service]\nRemoveIPC=yes\n")], true),
-            // A user of that name was there, and is no less a dynamic one.
+            // A static user of that name exists, but `DynamicUser=` still applies.
             (shm, 998, vec![SERVICE, unit("DynamicUser = true\n")], true),
             (shm, 0, vec![SERVICE, unit("RemoveIPC=yes\n")], false),
             (shm, 998, vec![unit("RemoveIPC=yes\n")], false),
@@ -225,7 +225,7 @@ mod tests {
             ),
             ("/run/cairn/data", 998, vec![], true),
             ("/run/cairn/data", 998, vec![SERVICE, unit("RuntimeDirectoryPreserve=yes")], false),
-            // It goes when the service is stopped.
+            // Still deleted when the service is stopped.
             ("/run/cairn/data", 998, vec![SERVICE, unit("RuntimeDirectoryPreserve=restart")], true),
         ] {
             let found = who(dir, uid, &files);
@@ -253,7 +253,7 @@ mod tests {
             (shm, 1000, vec![LOGIND, PASSWD], true),
             (shm, 999, vec![LOGIND, PASSWD], false),
             (shm, 0, vec![LOGIND, PASSWD], false),
-            // Nobody logs in to a container.
+            // A container has no logind.
             (shm, 1000, vec![PASSWD], false),
             (shm, 1000, vec![LOGIND, PASSWD, lingers], false),
             (shm, 1001, vec![LOGIND, PASSWD, lingers], true),

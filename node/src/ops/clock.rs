@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::steady::Steady;
 
-/// Milliseconds since the Unix epoch by the machine's wall clock; 0 if it stands before 1970.
+/// Wall-clock milliseconds since the Unix epoch; 0 if the clock is before 1970.
 pub fn wall_ms() -> u64 {
     millis(since_epoch())
 }
@@ -20,9 +20,8 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Nanoseconds since the machine was started, times of suspension included, and those for which a
-/// virtual machine was stopped where the processor's counter tells: for leases and election timers, which
-/// must not stand still while other machines' clocks go on.
+/// Nanoseconds since boot, including suspend time and, where the TSC reveals them, VM pauses. Used
+/// for leases and election timers, which must not stall while other machines' clocks advance.
 pub fn boot_nanos() -> u64 {
     static STEADY: Steady = Steady::new();
     match *HAS_COUNTER {
@@ -31,13 +30,13 @@ pub fn boot_nanos() -> u64 {
     }
 }
 
-/// Milliseconds since the machine was started, by its clock alone.
+/// Milliseconds since boot, without the TSC correction.
 pub fn up_ms() -> u64 {
     machine_nanos() / 1_000_000
 }
 
-/// Whether the processor has a counter that the kernel would keep time by: one that runs evenly, and is
-/// the same on all cores.
+/// Whether the kernel offers the TSC as a clock source, meaning it has a constant rate and is
+/// synchronized across cores.
 static HAS_COUNTER: LazyLock<bool> = LazyLock::new(|| {
     const TRUSTED: &str = "/sys/devices/system/clocksource/clocksource0/available_clocksource";
     let trusted = std::fs::read_to_string(TRUSTED).unwrap_or_default();

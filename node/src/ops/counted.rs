@@ -1,12 +1,12 @@
-//! How many are at something.
+//! An RAII guard for counting activities in progress.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Counts one for as long as it lives.
+/// Keeps a counter incremented until dropped.
 pub struct Counted<'a>(&'a AtomicUsize);
 
 impl Counted<'_> {
-    /// One more.
+    /// Increments `count`.
     pub fn begin(count: &AtomicUsize) -> Counted<'_> {
         count.fetch_add(1, Ordering::SeqCst);
         Counted(count)

@@ -1,14 +1,14 @@
-//! Small files that a crash must leave whole, either as they were or as they were meant to be.
+//! Atomic, durable replacement of small files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// Puts `text` in the place of what `path` holds. It is durable when this returns.
+/// Atomically and durably replaces the contents of `path` with `text`.
 ///
 /// # Errors
-/// The system's.
+/// An I/O operation fails.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     let beside = path.with_added_extension("new");
     let mut file = File::create(&beside)?;
@@ -18,12 +18,12 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Replaces an operator's file, which may hold passwords. It keeps its owner, its mode, and the name that links have
-/// for it; only its owner can read a new one. Where no other file can take its place, as with a file that is mounted
-/// into a container, it is written over.
+/// Replaces an operator's file, which may hold passwords. Preserves owner and mode, and follows
+/// symlinks; a new file is readable only by its owner. If the file cannot be replaced by a rename
+/// (a bind mount in a container, for example), it is overwritten in place.
 ///
 /// # Errors
-/// The system's.
+/// An I/O operation fails.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
     let path = &behind_links(path);
@@ -57,7 +57,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The file that a path leads to, which need not be there.
+/// Resolves symlinks. The target need not exist.
 fn behind_links(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| match fs::read_link(path) {
         Ok(to) => path.parent().unwrap_or(path).join(to),
@@ -65,10 +65,10 @@ fn behind_links(path: &Path) -> PathBuf {
     })
 }
 
-/// Renames a file or a directory. The new name is durable when this returns, and the old one is gone.
+/// Durably renames a file or directory.
 ///
 /// # Errors
-/// The system's.
+/// An I/O operation fails.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     [to, from].into_iter().filter_map(Path::parent).try_for_each(|dir| File::open(dir)?.sync_all())

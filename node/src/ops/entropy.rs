@@ -14,7 +14,7 @@ pub fn random_u64() -> u64 {
     hasher.finish()
 }
 
-/// Sixteen bytes from the system: an id that no other has.
+/// Returns 16 random bytes, for unique ids.
 pub fn random_16() -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&random_u64().to_le_bytes());
@@ -22,11 +22,11 @@ pub fn random_16() -> [u8; 16] {
     bytes
 }
 
-/// Bytes that nobody can guess, for a secret. The numbers above are no good for that: the standard library
-/// does not wait for them until a machine that has just started has gathered randomness.
+/// Returns cryptographically secure bytes. The functions above are unsuitable for secrets: the
+/// standard library does not wait for the kernel to gather entropy after boot.
 ///
 /// # Errors
-/// The system gives none.
+/// The system's random source fails.
 pub fn secret_32() -> io::Result<[u8; 32]> {
     let mut bytes = [0; 32];
     let filled = SystemRandom::new().fill(&mut bytes);
@@ -43,9 +43,9 @@ pub fn run_id() -> String {
     id
 }
 
-/// A stream of seeds: splitmix64 started from the system's randomness.
+/// A stream of seeds: splitmix64, seeded from the system's randomness.
 ///
-/// Seeds need to be unlike each other, not secret: whoever may write can read the log too.
+/// Seeds must be distinct but need not be secret: anyone with write access can also read the log.
 #[derive(Debug)]
 pub struct Seeds(u64);
 

@@ -1,5 +1,5 @@
-//! The machine: memory, free space, boot, open files. Everything here may be missing in a
-//! container, so each answer is optional or has a fallback.
+//! Host information: memory, free space, boot id, open files. Any of it may be unavailable in a
+//! container, so each result is optional or has a fallback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,20 +21,20 @@ pub fn memory_bytes() -> Option<u64> {
     machine.into_iter().chain(cgroup::memory_limit(read)).min()
 }
 
-/// What a file system has.
+/// The capacity and free space of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
-    /// Bytes that an ordinary user may still write.
+    /// Bytes available to an unprivileged user.
     pub free_bytes: u64,
-    /// Bytes that there are.
+    /// Total capacity.
     pub total_bytes: u64,
 }
 
-/// What the file system has that holds `path`.
+/// Returns the capacity and free space of the file system that holds `path`.
 pub fn room(path: &Path) -> io::Result<Room> {
     let stat = uninterrupted(|| Ok(rustix::fs::statvfs(path)?))?;
     let bytes = |blocks: u64| match stat.f_blocks {
-        // Some file systems of memory know no bound, and say so with zeros.
+        // Some in-memory file systems report zeros when they are unbounded.
         0 => u64::MAX,
         _ => blocks.saturating_mul(stat.f_frsize),
     };
@@ -63,7 +63,7 @@ pub fn cpu_seconds() -> (f64, f64) {
     cpu_seconds_of(Path::new("/proc/self"))
 }
 
-/// Where the kernel keeps what it knows of the calling thread.
+/// Returns the calling thread's directory under `/proc`.
 pub fn this_thread() -> PathBuf {
     let link = fs::read_link("/proc/thread-self").unwrap_or_default();
     Path::new("/proc").join(link)
@@ -79,7 +79,7 @@ pub fn cpu_seconds_of(directory: &Path) -> (f64, f64) {
     (ticks(), ticks())
 }
 
-/// For how long the machine's processors have had nothing to do since it started, all added up.
+/// Returns the idle time of all CPUs since boot, summed.
 pub fn idle_time() -> Duration {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let first = stat.lines().next().unwrap_or_default();
@@ -94,7 +94,7 @@ pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-/// What the machine, or container, is called; empty if unknown.
+/// Returns the hostname; empty if unknown.
 pub fn name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
@@ -105,7 +105,7 @@ pub fn os() -> String {
     format!("Linux {} {}", release.trim(), std::env::consts::ARCH)
 }
 
-/// Raises the limit of open files towards `wanted`; returns what it then is.
+/// Raises the open file limit towards `wanted` and returns the resulting limit.
 pub fn raise_open_files(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -123,14 +123,15 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Bytes that were sent on TCP connections and have yet to arrive, by the peers' [addresses](tcp_address).
+/// Returns the send queue length in bytes of each TCP connection, by peer [address](tcp_address).
 pub fn tcp_queues() -> BTreeMap<String, u64> {
     let read = |name| fs::read_to_string(name).unwrap_or_default();
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(read);
     tables.iter().flat_map(|table| table.lines()).filter_map(tcp_queue).collect()
 }
 
-/// A line of the kernel's table: number, own address, peer's, state, what waits to arrive and to be read.
+/// Parses a line of the kernel's table: number, local address, peer address, state, send and
+/// receive queues.
 fn tcp_queue(line: &str) -> Option<(String, u64)> {
     let mut fields = line.split_ascii_whitespace().skip(2);
     let (peer, queues) = (fields.next()?, fields.nth(1)?);
@@ -138,7 +139,7 @@ fn tcp_queue(line: &str) -> Option<(String, u64)> {
     Some((peer.to_owned(), sent))
 }
 
-/// An address as the kernel writes it there: in words of the machine's own order.
+/// Formats an address as in `/proc/net/tcp`: native-endian words in hexadecimal.
 pub fn tcp_address(address: SocketAddr) -> String {
     let octets = match address.ip() {
         IpAddr::V4(ip) => ip.octets().to_vec(),

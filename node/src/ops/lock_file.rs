@@ -1,4 +1,4 @@
-//! One process a directory: a lock file that holds the pid of whoever has it.
+//! A lock file that limits a directory to one process and records its pid.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -8,34 +8,34 @@ use std::time::{Duration, Instant};
 
 use cairn_store::media::try_lock;
 
-/// How long a process that was killed may take to end.
+/// How long to wait for a killed process to exit.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
 /// The lock's file name inside `--dir`.
 pub const LOCK_FILE: &str = "cairn.lock";
 
-/// Held for as long as this process uses the directory. The kernel lets go of it when the process
-/// ends, however it ends, so a stale file locks nothing.
+/// An exclusive lock on a directory. The kernel releases it however the process exits, so a stale
+/// file locks nothing.
 #[derive(Debug)]
 pub struct LockFile {
     _file: File,
 }
 
-/// Why the directory cannot be had.
+/// Why the directory cannot be locked.
 #[derive(Debug)]
 pub enum LockError {
-    /// Another process has it.
+    /// Another process holds the lock.
     Held {
         /// The lock file.
         path: PathBuf,
-        /// What the holder wrote into it: its pid.
+        /// The holder's pid, as recorded in the file.
         pid: String,
     },
     /// The file cannot be opened, locked or written.
     Io {
         /// The lock file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -80,8 +80,8 @@ impl LockFile {
         loop {
             match Self::open_and_lock(&path) {
                 Ok(lock) => return Ok(lock),
-                // A script may kill a node and start it in one line: the kernel lets go of the lock only once it has
-                // taken all of the process apart.
+                // A script may kill and restart a node immediately, but the kernel releases the
+                // lock only after tearing down the process.
                 Err(TryLockError::WouldBlock)
                     if is_ending(&holder(&path)) && start.elapsed() < ENDS_WITHIN =>
                 {
@@ -95,8 +95,8 @@ impl LockFile {
         }
     }
 
-    /// Locks the directory `dir` for somebody who only looks: no file is made, and one that may not
-    /// be written is held all the same. None where no node has left a lock file.
+    /// Locks `dir` for read-only access: creates no file and needs no write permission. Returns
+    /// `None` if there is no lock file.
     ///
     /// # Errors
     /// [`LockError::Held`] while a node runs there.
@@ -124,13 +124,13 @@ impl LockFile {
     }
 }
 
-/// Whether a process has been killed, or is ending: by the signals that wait for it, and its flags.
+/// Whether a process is exiting or has SIGKILL pending.
 fn is_ending(pid: &str) -> bool {
     const EXITING: u64 = 0x4;
     const KILLED: u64 = 1 << 8;
     let read = |name| std::fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let (stat, status) = (read("stat"), read("status"));
-    // Behind the name, which may have blanks in it: state, five numbers, flags.
+    // After the name, which may contain spaces: state, five numbers, flags.
     let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6));
     let is_exiting =
         flags.and_then(|flags| flags.parse::<u64>().ok()).is_some_and(|f| f & EXITING != 0);
@@ -142,14 +142,13 @@ fn is_ending(pid: &str) -> bool {
     is_exiting || { pending }.any(is_killed)
 }
 
-/// Over what is there: to cut the file short waits for the disk, which may be busy for a second. A pid
-/// has seven digits at most.
+/// Overwrites the pid in place, because truncating can block for a second on a busy disk. A pid has
+/// at most seven digits.
 fn write_pid(file: &mut File) -> io::Result<()> {
     file.rewind()?;
     writeln!(file, "{:<10}", std::process::id())
 }
 
-/// The user to whom a directory belongs.
 fn owner(dir: &Path) -> Option<u32> {
     std::fs::metadata(dir).ok().map(|found| found.uid())
 }
@@ -158,7 +157,7 @@ fn own_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// The pid in a lock file: that of the process which had it last.
+/// Returns the pid of the lock file's last holder.
 pub fn holder(path: &Path) -> String {
     let mut text = String::new();
     let read = File::open(path).and_then(|file| file.take(32).read_to_string(&mut text));
@@ -189,11 +188,11 @@ mod tests {
         assert!(refusal.to_string().contains("/no/such/folder/cairn.lock"));
     }
 
-    /// As with a directory of the host that a container is given.
+    /// For example, a host directory mounted into a container.
     #[test]
     fn a_directory_of_another_user_is_told_with_both_users() {
         let source = io::Error::from(io::ErrorKind::PermissionDenied);
-        // The tests of a user who is not root run in directories of root's as well.
+        // Without root privileges, use a directory that root owns.
         let (path, other) = match own_user() {
             0 => {
                 let dir = tempfile::tempdir().expect("a temporary directory");

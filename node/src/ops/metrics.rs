@@ -1,12 +1,12 @@
-//! Counters, each declared once. One [`Shard`] a thread, written by that thread alone, so that
-//! counting touches no cache line another core writes; whoever asks adds the shards up.
+//! Counters, each declared once. Each thread writes only its own [`Shard`], which avoids cache line
+//! contention; readers sum over all threads.
 //!
-//! Time of commands is measured per run, not per command (two clock reads cost more than a short
-//! GET): the server reads the clock when it takes the shard's lock and when it lets go, and shares
-//! the time evenly among the commands of that run. A run of one is exact.
+//! Command latency is measured per run, not per command (two clock reads cost more than a small
+//! GET): the server reads the clock when it acquires and releases the shard's lock, and divides the
+//! time evenly among the run's commands. A run of one is exact.
 //!
-//! A command's calls are counted by how long they took: their number is the sum of its buckets, so the
-//! histogram costs no store that a plain count would not.
+//! A command's call count is the sum of its latency buckets, so the histogram costs no more stores
+//! than a plain counter.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         struct Counters { $($(#[doc = $doc])+ $name: AtomicU64,)+ }
 
-        /// What is counted.
+        /// Identifies a counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(non_camel_case_types)] // Named as INFO and /metrics print them.
         pub enum Counter { $($(#[doc = $doc])+ $name,)+ }
@@ -35,7 +35,7 @@ macro_rules! counters {
                 match self { $(Counter::$name => stringify!($name),)+ }
             }
 
-            /// What it counts.
+            /// Returns the counter's description.
             pub fn doc(self) -> &'static str {
                 match self { $(Counter::$name => concat!($($doc),+).trim_ascii(),)+ }
             }
@@ -51,9 +51,9 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections accepted, those closed at once for being too many not included.
+    /// Connections accepted, excluding those rejected by the client limit.
     total_connections_received,
-    /// Connections refused because `maxclients` were there.
+    /// Connections rejected because `maxclients` was reached.
     rejected_connections,
     /// Commands executed.
     total_commands_processed,
@@ -71,27 +71,27 @@ counters! {
     keyspace_hits,
     /// Keys that a read did not find.
     keyspace_misses,
-    /// Keys removed because their time had passed.
+    /// Keys removed because their TTL expired.
     expired_keys,
-    /// Fields of hashes removed because their time had passed.
+    /// Hash fields removed because their TTL expired.
     expired_subkeys,
-    /// Keys removed to make room.
+    /// Keys evicted to free memory.
     evicted_keys,
-    /// The time for which evicted keys had not been used, added up.
+    /// Total idle time of evicted keys.
     evicted_keys_idle_ms,
-    /// Connections closed because all held more than `maxmemory-clients`.
+    /// Connections closed because total client memory exceeded `maxmemory-clients`.
     evicted_clients,
-    /// Reads that this node answered as a follower, as fresh as the leader's.
+    /// Linearizable reads that this node served as a follower.
     follower_reads,
-    /// Batches that were in doubt, and were answered after they had been sent again.
+    /// Batches with an unknown outcome that were resolved by a retry.
     repeated_batches,
-    /// Batches that stayed in doubt: their clients were disconnected.
+    /// Batches whose outcome stayed unknown; their clients were disconnected.
     lost_batches,
-    /// Times that writers were held up for a commit or for evacuation.
+    /// Times that writers stalled for a checkpoint or compaction.
     room_waits,
-    /// The time for which they were.
+    /// Total time that writers stalled for a checkpoint or compaction.
     room_wait_usec,
-    /// Operations that were agreed on and that no replica could apply.
+    /// Committed operations that were aborted because no replica could apply them.
     voided_operations,
     /// Clients closed for too much unparsed input.
     client_query_buffer_limit_disconnections,
@@ -99,18 +99,18 @@ counters! {
     client_output_buffer_limit_disconnections,
     /// Failed AUTH and HELLO AUTH attempts.
     acl_access_denied_auth,
-    /// Commands that their users may not execute.
+    /// Commands denied by ACL command rules.
     acl_access_denied_cmd,
-    /// Commands on keys that their users may not touch.
+    /// Commands denied by ACL key rules.
     acl_access_denied_key,
-    /// Messages and subscriptions that their users may not have.
+    /// Messages and subscriptions denied by ACL channel rules.
     acl_access_denied_channel,
 }
 
 /// Buckets of a [`Histogram`]: bucket i counts durations under 2^i nanoseconds.
 pub const HISTOGRAM_BUCKETS: usize = 40;
 
-/// Durations by powers of two, their sum, and the longest.
+/// A latency histogram with power-of-two buckets, a sum and a maximum.
 #[derive(Debug)]
 struct Histogram {
     buckets: [AtomicU64; HISTOGRAM_BUCKETS],
@@ -136,17 +136,17 @@ impl Histogram {
     }
 }
 
-/// Buckets of a command's durations: few, since each is a series of its own to who collects them.
+/// Number of latency buckets per command. Kept small, since each is a separate time series.
 pub const COMMAND_BUCKETS: usize = 13;
 
-/// The bucket of a command that took so long: under 256 ns, under 1024 ns, and so on by four; the last
-/// has no end.
+/// Returns the bucket for a latency: under 256 ns, under 1024 ns, and so on by factors of four. The
+/// last is unbounded.
 fn command_bucket(nanos: u64) -> usize {
-    // What is under 128 counts as that, so that no case of its own is needed for 0.
+    // Treat values below 128 as at least 128, so that 0 needs no special case.
     (((nanos | 128).ilog2() as usize - 6) / 2).min(COMMAND_BUCKETS - 1)
 }
 
-/// The end of a command's bucket in nanoseconds; None for the last.
+/// Returns a bucket's upper bound in nanoseconds; `None` for the last.
 pub fn command_bucket_end(bucket: usize) -> Option<u64> {
     (bucket + 1 < COMMAND_BUCKETS).then(|| 256 << (2 * bucket))
 }
@@ -160,7 +160,7 @@ pub enum Hold {
     Write,
 }
 
-/// What calls that end within a millisecond touch is one cache line.
+/// Laid out so that calls under a millisecond touch a single cache line.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 struct PerCommand {
@@ -170,7 +170,7 @@ struct PerCommand {
     failed: AtomicU64,
 }
 
-/// One thread's part of the metrics. Only that thread may count into it.
+/// One thread's metrics. Only that thread may update them.
 #[derive(Debug)]
 pub struct Shard {
     counters: Counters,
@@ -180,7 +180,7 @@ pub struct Shard {
     waits: Histogram,
 }
 
-/// Adds without a locked instruction: sound because each shard has one writer.
+/// Adds without a locked instruction, which is sound because each cell has a single writer.
 fn bump(cell: &AtomicU64, by: u64) {
     cell.store(cell.load(Ordering::Relaxed).wrapping_add(by), Ordering::Relaxed);
 }
@@ -201,7 +201,7 @@ impl Shard {
         bump(self.counters.cell(counter), by);
     }
 
-    /// Counts what commands did to keys.
+    /// Counts keyspace hits, misses and expirations.
     #[inline(always)]
     pub fn count_effects(&self, effects: &Effects) {
         let count = |counter, by: u32| {
@@ -223,7 +223,7 @@ impl Shard {
         }
     }
 
-    /// Counts a call that was refused before it ran (arguments, permission, another shard, no room).
+    /// Counts a call rejected before execution (arguments, permission, wrong shard, out of space).
     pub fn command_rejected(&self, row: usize) {
         if let Some(command) = self.commands.get(row) {
             bump(&command.rejected, 1);
@@ -257,19 +257,19 @@ impl Shard {
 pub struct CommandTotals {
     /// Calls that ran.
     pub calls: u64,
-    /// Nanoseconds they took.
+    /// Total execution time in nanoseconds.
     pub nanos: u64,
     /// Calls refused before they ran.
     pub rejected: u64,
     /// Calls that ran and failed.
     pub failed: u64,
-    /// Those that ran by how long they took: see [`command_bucket_end`].
+    /// Latency histogram of executed calls; see [`command_bucket_end`].
     pub buckets: [u64; COMMAND_BUCKETS],
 }
 
 impl CommandTotals {
-    /// Under how many microseconds such a share of the calls lies, as if what fell into one bucket lay
-    /// evenly in it; 0 without calls.
+    /// Returns the `share` quantile in microseconds, interpolated linearly within its bucket; 0
+    /// without calls.
     pub fn quantile_us(&self, share: f64) -> f64 {
         let mut left = self.calls as f64 * share;
         for (bucket, count) in self.buckets.iter().enumerate().filter(|(_, count)| **count > 0) {
@@ -284,15 +284,15 @@ impl CommandTotals {
     }
 }
 
-/// All shards added up.
+/// Metrics summed over all threads.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     counters: Vec<u64>,
     /// By table row.
     pub commands: Vec<CommandTotals>,
-    /// Holds of the read lock by power of two of nanoseconds.
+    /// Histogram of read lock hold times, in power-of-two nanosecond buckets.
     pub read_holds: Vec<u64>,
-    /// Holds of the write lock by power of two of nanoseconds.
+    /// Histogram of write lock hold times, with the same buckets.
     pub write_holds: Vec<u64>,
     /// The longest hold of the read lock, in nanoseconds.
     pub read_hold_max: u64,
@@ -300,9 +300,9 @@ pub struct Totals {
     pub write_hold_max: u64,
     /// Nanoseconds for which the read and the write lock were held.
     pub hold_nanos: [u64; 2],
-    /// Waits of clients' batches for their shard by power of two of nanoseconds.
+    /// Histogram of the time that batches waited for their shard, with the same buckets.
     pub waits: Vec<u64>,
-    /// Nanoseconds that these took.
+    /// Sum of those waits, in nanoseconds.
     pub wait_nanos: u64,
     /// Error replies by their code.
     pub errors: BTreeMap<String, u64>,
@@ -329,14 +329,14 @@ impl Totals {
     }
 }
 
-/// What was done since the start, for who looks often.
+/// A subset of the totals since startup that is cheap enough to poll often.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pulse {
     /// Commands executed.
     pub commands: u64,
-    /// Runs of reads that were answered at once, by power of two of nanoseconds.
+    /// Latency histogram of inline read runs, in power-of-two nanosecond buckets.
     pub reads: [u64; HISTOGRAM_BUCKETS],
-    /// Waits of clients' batches for their shard, likewise.
+    /// Histogram of the time that batches waited for their shard, with the same buckets.
     pub waits: [u64; HISTOGRAM_BUCKETS],
 }
 
@@ -361,14 +361,14 @@ struct Rates {
     at: usize,
 }
 
-/// Events a second and kibibytes a second, lately.
+/// Recent throughput.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Instantaneous {
-    /// Commands a second.
+    /// Commands per second.
     pub ops: u64,
-    /// KiB read a second.
+    /// KiB read per second.
     pub input_kbps: f64,
-    /// KiB written a second.
+    /// KiB written per second.
     pub output_kbps: f64,
 }
 
@@ -378,7 +378,8 @@ pub struct Metrics {
     commands: usize,
     shards: Mutex<Vec<Arc<Shard>>>,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// What `CONFIG RESETSTAT` found: shards have one writer, so a reset subtracts.
+    /// Totals at the last `CONFIG RESETSTAT`. Cells have a single writer, so they are never zeroed;
+    /// this baseline is subtracted instead.
     base: Mutex<Totals>,
     rates: Mutex<Rates>,
 }
@@ -395,7 +396,7 @@ impl Metrics {
         }
     }
 
-    /// A new shard for the calling thread to count into.
+    /// Registers and returns a new set of metrics for the calling thread.
     pub fn shard(&self) -> Arc<Shard> {
         let shard = Arc::new(Shard::new(self.commands));
         self.shards.lock().push(Arc::clone(&shard));
@@ -412,9 +413,9 @@ impl Metrics {
         }
     }
 
-    /// All shards added up since the start or the last reset.
+    /// Returns the totals since startup or the last reset.
     pub fn totals(&self) -> Totals {
-        // In this order: counts that a reset has found are never more than those of later.
+        // Lock the baseline first, so that it never exceeds the totals.
         let base = self.base.lock();
         let mut totals = self.totals_since_start();
         subtract(&mut totals.counters, &base.counters);
@@ -437,7 +438,7 @@ impl Metrics {
     pub fn reset(&self) {
         *self.base.lock() = self.totals_since_start();
         for shard in self.shards.lock().iter() {
-            // The longest cannot be subtracted; a hold that ends right now may stay or be lost.
+            // A maximum cannot be subtracted. A concurrent sample may or may not survive.
             shard.read_holds.longest.store(0, Ordering::Relaxed);
             shard.write_holds.longest.store(0, Ordering::Relaxed);
         }
@@ -445,7 +446,7 @@ impl Metrics {
         *self.rates.lock() = Rates::default();
     }
 
-    /// How much was done since the start, in few words.
+    /// Returns the command count and latency histograms since startup.
     pub fn pulse(&self) -> Pulse {
         let mut pulse = Pulse::default();
         let add = |buckets: &mut [u64; HISTOGRAM_BUCKETS], histogram: &Histogram| {
@@ -497,8 +498,7 @@ impl Metrics {
         }
     }
 
-    /// All shards added up, whatever was reset: for who wants counters that only rise. (The longest
-    /// holds and the error codes have no such past.)
+    /// Returns monotonic totals that ignore resets, except for maximum hold times and error codes.
     pub fn totals_since_start(&self) -> Totals {
         let mut totals = Totals {
             counters: vec![0; Counter::ALL.len()],

@@ -1,8 +1,7 @@
-//! What the operator sees and sets: options, counters, logging, the machine, the clock.
+//! Operational basics: options, metrics, logging, host information and clocks.
 //!
-//! The lowest room of the node: it imports none of the others, and every other room may import it.
-//! [`clock`] is the only place of the node that reads the wall clock, and [`entropy`] the only one that
-//! draws randomness.
+//! This is the node's lowest layer and imports no other. Only [`clock`] reads the wall clock, and
+//! only [`entropy`] draws randomness.
 
 pub mod cgroup;
 pub mod cleanup;

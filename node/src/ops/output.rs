@@ -1,7 +1,6 @@
-//! What this process says to whoever started it: logs, and why it ends. Nobody may be listening: the
-//! terminal is closed, the pipe's reader has gone or does not read, the disk behind it is full. So
-//! whoever has something to say puts it into a bounded buffer and goes on; a thread of its own writes,
-//! and what nobody takes in time is dropped and counted.
+//! Non-blocking stdout and stderr. The terminal may be closed, the pipe's reader gone or stalled,
+//! or the disk full. Callers therefore append to a bounded buffer that a dedicated thread drains;
+//! overflow is dropped and counted.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, OnceLock};
@@ -9,14 +8,13 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// Bytes that may wait for a reader.
 const WAITING_MAX: usize = 1 << 20;
-/// Between two tries where a reader has set its pipe not to wait.
+/// Delay before retrying a write to a full non-blocking pipe.
 const TRY_AGAIN: Duration = Duration::from_millis(10);
-/// For how long the end of the process waits for a reader.
+/// How long to wait for the reader at process exit.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// Text on its way to a reader who may not be there.
+/// A buffered output stream that never blocks its callers.
 #[derive(Clone, Debug)]
 pub struct Output(Arc<Shared>);
 
@@ -29,9 +27,9 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Waiting {
     text: Vec<u8>,
-    /// Lines that were dropped since the reader last took one.
+    /// Lines dropped and not yet reported.
     lost: u64,
-    /// Some of it is being written.
+    /// A write is in progress.
     writing: bool,
 }
 
@@ -48,16 +46,16 @@ impl Output {
         STDOUT.get_or_init(|| Output::to("cairn-stdout", io::stdout()))
     }
 
-    /// To `writer`, by a thread of that name. Without one all is dropped.
+    /// Spawns a thread called `name` that writes to `writer`. If that fails, output is dropped.
     fn to(name: &str, writer: impl Write + Send + 'static) -> Output {
         let shared = Arc::<Shared>::default();
         let own = Arc::clone(&shared);
-        // Where the system has no thread to spare nobody hears of it.
+        // There is nowhere to report a failure to spawn.
         let _ = crate::ops::threads::named(name).spawn(move || own.write(writer));
         Output(shared)
     }
 
-    /// Says `text`, whole lines; waits for nobody.
+    /// Queues `text`, which must be whole lines, without blocking.
     pub fn say(&self, text: &[u8]) {
         let mut waiting = self.0.waiting.lock();
         if waiting.text.len() + text.len() > WAITING_MAX {
@@ -68,7 +66,7 @@ impl Output {
         self.0.changed.notify_all();
     }
 
-    /// Waits a moment until all was taken that was said: for the end of the process.
+    /// Waits briefly for the buffer to drain. Called before the process exits.
     pub fn finish(&self) {
         let mut waiting = self.0.waiting.lock();
         self.0.changed.wait_while_for(
@@ -135,7 +133,7 @@ fn write_some(writer: &mut impl Write, text: &[u8]) -> usize {
             Err(_) => break,
         }
     }
-    // Standard output keeps what does not end a line.
+    // Standard output is line-buffered.
     let _ = writer.flush();
     written
 }
@@ -146,7 +144,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes nothing for as long as it is told to fail.
+    /// A writer that fails while `failing` is set.
     struct Sink {
         taken: Arc<Mutex<Vec<u8>>>,
         failing: Arc<Mutex<Option<ErrorKind>>>,
@@ -195,7 +193,7 @@ mod tests {
         let output = Output::to("test", writer);
         let line = [b"x".repeat(99), b"\n".to_vec()].concat();
         let start = std::time::Instant::now();
-        // More than the pair holds: the thread waits for the reader from here on.
+        // Overfill the socket buffer so that the writer thread blocks.
         output.say(&[b'x'; WAITING_MAX]);
         while !output.0.waiting.lock().writing {
             std::thread::yield_now();

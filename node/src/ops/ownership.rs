@@ -1,4 +1,4 @@
-//! Whom files belong to that root makes for somebody else, as an operator's shell does for a service.
+//! Ownership of files that root creates for another user, such as a service account.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Whoever has a directory, or is to have it: the owner of what is there of its path.
+    /// Returns the owner of `dir`, or of its nearest existing ancestor.
     pub fn of(dir: &Path) -> Option<Owner> {
         let here = Path::new(".");
         let mut there = dir.ancestors().map(|at| if at.as_os_str().is_empty() { here } else { at });
@@ -21,15 +21,15 @@ impl Owner {
         Some(Owner { user: found.uid(), group: found.gid() })
     }
 
-    /// Whether that is root.
+    /// Whether the owner is root.
     pub fn is_root(self) -> bool {
         self.user == 0
     }
 
-    /// Gives away a directory with all that is in it. Links are given away, and not followed.
+    /// Recursively changes the owner of `dir`, without following symlinks.
     ///
     /// # Errors
-    /// What the system says.
+    /// An I/O operation fails.
     pub fn take(self, dir: &Path) -> io::Result<()> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
@@ -42,7 +42,7 @@ impl Owner {
     }
 }
 
-/// Whether this process is root's.
+/// Whether this process runs as root.
 pub fn is_root_here() -> bool {
     rustix::process::geteuid().is_root()
 }

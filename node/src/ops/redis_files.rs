@@ -1,5 +1,5 @@
-//! Redis's files in a node's directory: which are there, who wrote them, which one counts, and where they are kept
-//! once Cairn has taken over.
+//! RDB and AOF files in a node's directory: detecting them and their origin, choosing which to
+//! load, and archiving them after a takeover.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -76,14 +76,14 @@ pub struct Present {
 /// The file or directory that has the data.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Source {
-    /// Where it is.
+    /// Its path.
     pub path: PathBuf,
     /// Whether it is an AOF.
     pub is_aof: bool,
 }
 
 impl Present {
-    /// Looks into `dir`. What cannot be examined counts as present, so that loading it fails.
+    /// Finds the files in `dir`. An inaccessible file counts as present, so that loading it fails.
     pub fn find(dir: &Path, names: &RedisFiles) -> Present {
         let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         let existing = |name: &str| {
@@ -97,20 +97,21 @@ impl Present {
         }
     }
 
-    /// All of them.
+    /// Returns the paths of all files found.
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         [&self.rdb, &self.aof_dir, &self.aof_file].into_iter().flatten().map(PathBuf::as_path)
     }
 
-    /// Those that Cairn did not write.
+    /// Returns the files that Cairn did not write.
     pub fn foreign(&self) -> impl Iterator<Item = &Path> {
         self.paths().filter(|path| !is_written_by_cairn(path))
     }
 
-    /// The one to load, given what the `appendonly` directive says.
+    /// Chooses the file to load, given the `appendonly` directive.
     ///
     /// # Errors
-    /// Redis would ignore an AOF that may have the newest data: the operator must say whether it is stale.
+    /// Redis would ignore an AOF that may have the newest data: the operator must say whether it is
+    /// stale.
     pub fn choose(&self, appendonly: Option<bool>) -> Result<Option<Source>, String> {
         // Redis 7 converts a single AOF by writing a manifest first, and moving the file afterwards.
         let aof = match (&self.aof_dir, &self.aof_file) {
@@ -166,7 +167,8 @@ fn is_newer(aof: &Path, rdb: &Path) -> bool {
     written > modified(rdb) || begun.is_some_and(|begun| written > Some(begun))
 }
 
-/// Whether an RDB file is a copy that was modified when it was made. Redis creates the file before it notes the time.
+/// Whether an RDB file was copied without preserving its mtime. Redis creates the file before it
+/// records the save time.
 fn has_lost_its_time(rdb: &Path) -> bool {
     let look = || {
         let metadata = fs::metadata(rdb).ok()?;
@@ -177,7 +179,8 @@ fn has_lost_its_time(rdb: &Path) -> bool {
     look().unwrap_or(false)
 }
 
-/// Another process that has a file at or below `path` open for writing, as far as this user can see.
+/// Returns the pid of a process, visible to this user, that has a file at or below `path` open for
+/// writing.
 pub fn writer_of(path: &Path) -> Option<u32> {
     let path = fs::canonicalize(path).ok()?;
     // The mode of a descriptor's link tells how it was opened.
@@ -220,19 +223,19 @@ pub fn move_aside(dir: &Path, paths: &[&Path]) -> Result<PathBuf, String> {
     Ok(kept)
 }
 
-/// Tells an RDB file that a node has written from one that was put in its place.
+/// Distinguishes an RDB file that the node wrote from a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileId {
     /// Its [`save_time`] and its length, which a copy has too.
     content: [u64; 2],
     /// Its inode and when it was modified, in nanoseconds.
     file: [u64; 2],
-    /// The inode of the node's directory. In a copy of all that, `file` says nothing.
+    /// The inode of the node's directory. If the whole directory was copied, `file` is meaningless.
     dir: u64,
 }
 
 impl FileId {
-    /// Of the file at `path`, which is or will be the RDB file of `dir`.
+    /// Identifies the file at `path`, which is or will be the RDB file of `dir`.
     pub fn of(path: &Path, dir: &Path) -> Option<FileId> {
         let metadata = fs::metadata(path).ok()?;
         let modified = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
@@ -261,9 +264,9 @@ pub struct Record {
     pub had_aof: bool,
     /// The [`save_time`] of the last file that the node wrote; 0 before the first.
     pub saved_at: u64,
-    /// The node stopped in order, and that file has all its data.
+    /// The node shut down cleanly, and the last file has all its data.
     pub is_current: bool,
-    /// That file.
+    /// The last file that the node wrote.
     pub saved: Option<FileId>,
     /// The file that is about to replace it.
     pub next: Option<FileId>,

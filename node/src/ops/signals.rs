@@ -1,13 +1,13 @@
-//! The signals that end a process in order.
+//! Signals that trigger a graceful shutdown.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGTERM and SIGINT, heard from here on: neither ends the process by itself any more.
+/// Handlers for SIGTERM and SIGINT. Once installed, neither signal kills the process.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// Only who has to clean up behind itself hears it.
+    /// Handled only by processes that must clean up before exiting.
     hangup: Option<Signal>,
 }
 
@@ -16,20 +16,21 @@ fn hear(kind: SignalKind) -> Result<Signal, String> {
 }
 
 impl Signals {
-    /// Within a runtime. What comes between two waits is not lost, whichever runtime waits.
+    /// Installs the handlers; must be called within a runtime. Signals that arrive between waits
+    /// are not lost, whichever runtime waits.
     ///
     /// # Errors
-    /// The system refuses.
+    /// A handler cannot be installed.
     pub fn hear() -> Result<Signals, String> {
         let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
         Ok(Signals { terminate: hear(terminate)?, interrupt: hear(interrupt)?, hangup: None })
     }
 
-    /// As [`Signals::hear`], and SIGHUP too, which comes when the terminal is closed, unless this
-    /// process was told to outlive that (`nohup`).
+    /// Like [`Signals::hear`], but also handles SIGHUP (terminal closed) unless the process ignores
+    /// it (`nohup`).
     ///
     /// # Errors
-    /// The system refuses.
+    /// A handler cannot be installed.
     pub fn hear_with_hangup() -> Result<Signals, String> {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let hangup = match ignores_hangup(&status) {
@@ -39,7 +40,7 @@ impl Signals {
         Ok(Signals { hangup, ..Signals::hear()? })
     }
 
-    /// Waits for one of them and names it.
+    /// Waits for a signal and returns its name.
     pub async fn asked(&mut self) -> &'static str {
         let hangup = async {
             match &mut self.hangup {
@@ -55,22 +56,21 @@ impl Signals {
     }
 }
 
-/// Has two signals end nothing from here on. SIGHUP comes when the terminal is closed: a server has nothing
-/// to do with that, and no file to open anew. SIGXFSZ comes when a file would be longer than `ulimit -f`
-/// allows: the write fails too, as on a full disk, and that is told.
+/// Ignores SIGHUP and SIGXFSZ. A server outlives its terminal and has no log file to reopen. A
+/// write beyond `ulimit -f` then fails and is reported, as on a full disk.
 ///
 /// # Errors
-/// The system refuses.
+/// A handler cannot be installed.
 pub fn outlive_terminal_and_limits() -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
     let _within = runtime.enter();
-    // tokio's handler stays for good, whether anybody listens or not.
+    // tokio's handler stays installed after the listener is dropped.
     drop(hear(SignalKind::hangup())?);
     hear(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
 }
 
-/// What a process's status says of SIGHUP, the first in the mask of signals.
+/// Whether a process's status shows SIGHUP, the lowest bit of the signal mask, as ignored.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());

@@ -1,47 +1,46 @@
-//! A clock that goes on while the machine stands still.
+//! A monotonic clock that includes VM pauses.
 //!
-//! A virtual machine that its host stops for a while finds its clocks where they were when it goes on:
-//! to them no time has passed, and a lease that others have seen run out looks as good as new. The
-//! processor's own counter goes on meanwhile, if the host leaves it alone. So each look at the clock is
-//! compared with the counter, and what the clock lacks is added to it from then on.
+//! When a host pauses a virtual machine, the guest's clocks may stop too, so a lease that has
+//! expired for other nodes still looks valid. The TSC keeps counting unless the host adjusts it.
+//! Each clock reading is therefore compared with the TSC, and any missing time is added from then
+//! on.
 //!
-//! How fast the counter runs is learned from the clock itself, and learned anew when that has changed, as
-//! after a move to another host.
+//! The TSC's rate is calibrated against the clock, and recalibrated when it changes, for example
+//! after a live migration.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// When the two have drifted apart by so many nanoseconds somebody looks closer, and after so many in any
-/// case.
+/// Resynchronize after this much drift between clock and TSC, and at least every `LOOKED`.
 const DRIFT: u64 = 1_000_000;
 const LOOKED: u64 = 1_000_000_000;
-/// The counter's speed is measured over so many nanoseconds at least.
+/// Minimum duration of a calibration.
 const MEASURED: u64 = 50_000_000;
-/// Clock, counter and clock again are read within so many nanoseconds, or it was no look at one moment.
+/// A sample (clock, TSC, clock) that takes longer than this is considered interrupted.
 const MOMENT: u64 = 20_000;
 
-/// A machine's clock, put right by its counter.
+/// The machine's clock, corrected by the TSC.
 #[derive(Debug)]
 pub struct Steady {
-    /// Nanoseconds of a tick, times 2^32; 0 until that is known.
+    /// Nanoseconds per tick, times 2^32; 0 until calibrated.
     rate: AtomicU64,
-    /// By how many nanoseconds the counter was ahead of the clock when somebody last looked closer.
+    /// The TSC's offset from the clock at the last resync, in nanoseconds.
     ahead: AtomicU64,
-    /// When that was, by the clock.
+    /// Clock time of the last resync.
     looked: AtomicU64,
-    /// For how many nanoseconds the machine stood still and its clock with it.
+    /// Total pause time that the clock has missed, in nanoseconds.
     stood: AtomicU64,
     measured: Mutex<Measured>,
 }
 
-/// What is known of the counter's speed.
+/// State of the TSC calibration.
 #[derive(Debug)]
 struct Measured {
-    /// Clock and counter where the measuring that is under way began.
+    /// Clock and TSC at the start of the current measurement.
     from: Option<(u64, u64)>,
-    /// What the one before came to. A speed counts when two agree: in one the machine may have stood
-    /// still.
+    /// The previous measurement. A rate is accepted only when two agree, since one may span a
+    /// pause.
     rate: u64,
 }
 
@@ -49,7 +48,7 @@ fn nanos(ticks: u64, rate: u64) -> u64 {
     ((u128::from(ticks) * u128::from(rate)) >> 32) as u64
 }
 
-/// Whether two speeds are the same but for what clocks are adjusted by.
+/// Whether two rates are equal, allowing for clock slewing.
 fn is_same(one: u64, other: u64) -> bool {
     one.abs_diff(other) <= one >> 10
 }
@@ -61,7 +60,7 @@ impl Default for Steady {
 }
 
 impl Steady {
-    /// One that knows nothing of the counter yet.
+    /// Creates an uncalibrated clock.
     pub const fn new() -> Steady {
         Steady {
             rate: AtomicU64::new(0),
@@ -72,16 +71,16 @@ impl Steady {
         }
     }
 
-    /// The time by `clock`, in nanoseconds, with what it has lacked since it was first asked.
+    /// Returns `clock` in nanoseconds, plus all pauses that it has missed since the first call.
     #[inline]
     pub fn now(&self, clock: impl Fn() -> u64, ticks: impl Fn() -> u64) -> u64 {
-        // In this order: who is interrupted between the two looks closer, and sees nothing.
+        // In this order, preemption between the reads only causes a harmless resync.
         let (at, counted) = (clock(), ticks());
         let (rate, known) = (self.rate.load(Ordering::Acquire), self.ahead.load(Ordering::Acquire));
         let ahead = nanos(counted, rate).wrapping_sub(at);
         let is_near = ahead.wrapping_sub(known).wrapping_add(DRIFT) <= 2 * DRIFT;
         if rate != 0 && is_near && at.wrapping_sub(self.looked.load(Ordering::Relaxed)) < LOOKED {
-            // `ahead` was stored after this was.
+            // `stood` is stored before `ahead`, so it is up to date.
             return at + self.stood.load(Ordering::Relaxed);
         }
         self.look(clock, ticks)
@@ -102,7 +101,7 @@ impl Steady {
             let ahead = nanos(counted, rate).wrapping_sub(at);
             let more = ahead.wrapping_sub(self.ahead.load(Ordering::Relaxed)).cast_signed();
             let since = at.saturating_sub(self.looked.load(Ordering::Relaxed));
-            // More than clocks drift meanwhile, and more than a look is off by.
+            // The gap must exceed both normal drift and the sampling error.
             if more > (since >> 9).saturating_add(2 * took.max(MOMENT)).cast_signed() {
                 self.stood.fetch_add(more.cast_unsigned(), Ordering::Relaxed);
             }
@@ -158,7 +157,7 @@ mod tests {
             self.ticks.set(self.ticks.get() + ms * MS / 1000 * self.speed.get());
         }
 
-        /// Time passes, and somebody looks at the clock all the while.
+        /// Advances time, reading the clock every millisecond.
         fn run(&self, ms: u64) {
             for _ in 0..ms {
                 self.clock.set(self.clock.get() + MS);
@@ -181,7 +180,7 @@ mod tests {
         machine.count(700);
         let stood = machine.now() - before;
         assert!(stood.abs_diff(700 * MS) < MS, "{stood}");
-        // Once, not again at each look.
+        // The pause is added only once.
         assert_eq!(machine.now() - before, stood);
         machine.run(5_000);
         assert_eq!(machine.now() - before, stood + 5_000 * MS);
@@ -193,7 +192,7 @@ mod tests {
         machine.clock.set(machine.clock.get() + 700 * MS);
         machine.count(700);
         assert_eq!(machine.now(), machine.clock.get());
-        // Asleep, with the counter off.
+        // Suspended, with the TSC stopped.
         machine.clock.set(machine.clock.get() + 900_000 * MS);
         assert_eq!(machine.now(), machine.clock.get());
         machine.ticks.set(5);

@@ -1,5 +1,5 @@
-//! Logging: to standard error, one line an event, at a level that CONFIG SET can change. Nobody waits
-//! for a log line, nor fails over one: see [`output`](super::output).
+//! Logging to standard error, one line per event, at a level that CONFIG SET can change. Logging
+//! never blocks or fails; see [`output`](super::output).
 
 use std::backtrace::Backtrace;
 use std::io::IsTerminal;
@@ -13,16 +13,16 @@ use tracing_subscriber::{fmt, registry, reload};
 
 use super::output::Output;
 
-/// How much is logged, under Redis's names.
+/// Log levels, named as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     /// Everything, for development.
     Debug,
-    /// Much that is seldom useful.
+    /// Detail that is rarely useful.
     Verbose,
-    /// What an operator wants to know.
+    /// Events of interest to an operator.
     Notice,
-    /// Only what needs attention.
+    /// Only events that need attention.
     Warning,
     /// Nothing at all.
     Nothing,
@@ -66,16 +66,15 @@ impl LogControl {
         (self.reload)(level);
     }
 
-    /// A control of nothing, where the embedding program does its own logging.
+    /// A no-op control, for embedders that do their own logging.
     pub fn none() -> LogControl {
         LogControl { reload: Box::new(|_| {}) }
     }
 }
 
-/// What is logged at `level`. What libraries tell at INFO and DEBUG, a thousand lines a second of an
-/// idle member and some for each commit, is of use to whoever works on them: that is Redis's "debug".
-/// Most of their warnings are for "verbose": each attempt to reach a member that is away is one, and
-/// there are ten a second, of which the transport tells the first.
+/// Returns the filter for `level`. Libraries' INFO and DEBUG events (a thousand lines per second on
+/// an idle member, plus some per commit) appear only at "debug". Their warnings start at "verbose":
+/// an unreachable member causes ten per second, and the transport already logs the first.
 fn filter(level: LogLevel) -> Targets {
     let (libraries, ours) = match level {
         LogLevel::Notice => (LevelFilter::ERROR, LevelFilter::INFO),
@@ -95,13 +94,13 @@ pub fn start(level: LogLevel) -> LogControl {
     if registry().with(lines).with(filter_layer).try_init().is_err() {
         return LogControl::none();
     }
-    // The usual one writes to standard error itself, and would wait for whoever does not read it.
+    // The default hook writes to stderr directly and would block on a stalled reader.
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
         Output::stderr().say(format!("thread '{name}' {panic}\n").as_bytes());
-        // Finding the names takes long, and this thread may hold an engine. So another thread finds them, and no
-        // backtrace is taken meanwhile: that would wait for it.
+        // Symbolization is slow and this thread may hold an engine lock, so another thread does it.
+        // Capture no other backtrace meanwhile, since that would block.
         static IS_BUSY: AtomicBool = AtomicBool::new(false);
         if IS_BUSY.swap(true, Ordering::AcqRel) {
             return;
@@ -119,13 +118,13 @@ pub fn start(level: LogLevel) -> LogControl {
     }));
     LogControl {
         reload: Box::new(move |level| {
-            // Fails only when the subscriber is gone, and then there is nobody to tell.
+            // Fails only if the subscriber is gone, in which case nothing can be logged.
             let _ = handle.reload(filter(level));
         }),
     }
 }
 
-/// The last that this process says before it ends: why.
+/// Prints why the process is exiting and flushes stderr.
 pub fn last_words(why: &str) {
     let stderr = Output::stderr();
     stderr.say(format!("cairn: {why}\n").as_bytes());

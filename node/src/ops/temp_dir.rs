@@ -10,22 +10,22 @@ use std::path::{Path, PathBuf};
 pub struct TempDir(PathBuf);
 
 impl TempDir {
-    /// Makes it, in the place of whatever a killed process has left there.
+    /// Creates the directory, replacing any leftover of a killed process.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// The directory cannot be created.
     pub fn create(path: PathBuf) -> Result<TempDir, String> {
         let made = remove(&path).and_then(|()| DirBuilder::new().mode(0o700).create(&path));
         made.map_err(|error| format!("cannot make the directory {}: {error}", path.display()))?;
         Ok(TempDir(path))
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Leaves it in place.
+    /// Keeps the directory instead of removing it on drop.
     pub fn keep(mut self) {
         self.0 = PathBuf::new();
     }
@@ -41,7 +41,7 @@ impl Drop for TempDir {
 /// Removes a directory with its contents, if it exists.
 ///
 /// # Errors
-/// The system's.
+/// An I/O operation fails.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

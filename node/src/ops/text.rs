@@ -1,20 +1,20 @@
-//! Text files as people and their editors save them.
+//! Reads text files in the encodings and line endings that editors produce.
 
 use std::io::Read;
 use std::path::Path;
 
-/// The longest file of text that is read: more is no file of options or certificates.
+/// Size limit for text files, well above any configuration or certificate file.
 const BYTES_MAX: u64 = 16 << 20;
 
-/// The text of a file.
+/// Reads and decodes a text file.
 ///
 /// # Errors
-/// The file cannot be read, is too long, or holds something else than text; why, for people.
+/// The file is unreadable, too large or not text.
 pub fn read(path: &Path) -> Result<String, String> {
     decode_lines(&read_bytes(path)?)
 }
 
-/// The same of a file in which lines that begin with `#` are comments. These may be in any 8-bit encoding.
+/// Like [`read`], but comment lines (starting with `#`) may be in any 8-bit encoding.
 ///
 /// # Errors
 /// As [`read`].
@@ -22,10 +22,10 @@ pub fn read_commented(path: &Path) -> Result<String, String> {
     decode_commented(&read_bytes(path)?)
 }
 
-/// The text of such a file's bytes.
+/// Decodes text whose comment lines may be in any 8-bit encoding.
 ///
 /// # Errors
-/// Something other than a comment is no text.
+/// There are invalid bytes outside comments.
 pub fn decode_commented(bytes: &[u8]) -> Result<String, String> {
     decode_lines(bytes).or_else(|_| {
         let mut bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).to_vec();
@@ -44,15 +44,15 @@ fn decode_lines(bytes: &[u8]) -> Result<String, String> {
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
-/// The bytes of a file that should hold text.
+/// Reads a text file without decoding it.
 ///
 /// # Errors
-/// The file cannot be read or is too long; why, for people.
+/// The file is unreadable or too large.
 pub fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     read_all(std::fs::File::open(path).map_err(|error| error.to_string())?)
 }
 
-/// The same of an open file.
+/// Like [`read_bytes`], for an open file.
 ///
 /// # Errors
 /// As [`read_bytes`].
@@ -65,8 +65,8 @@ pub fn read_all(file: impl Read) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Text in UTF-8, or in UTF-16 as Windows' tools write it, without its byte-order mark. An error is the
-/// place of the first byte that is neither.
+/// Decodes UTF-8, or UTF-16 as Windows tools write it, and strips the byte-order mark. The error is
+/// the offset of the first invalid byte (0 for UTF-16).
 pub fn decode(bytes: &[u8]) -> Result<String, usize> {
     let utf16 = |rest: &[u8], word: fn([u8; 2]) -> u16| {
         let words = rest.chunks_exact(2).map(|pair| word([pair[0], pair[1]]));
@@ -77,15 +77,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, usize> {
         [0xef, 0xbb, 0xbf, rest @ ..] => decode(rest).map_err(|at| at + 3),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Without a mark: what is read here begins with a letter, a dash or the like.
+        // UTF-16 without a BOM: these files start with an ASCII character.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
         [0, first, ..] if *first != 0 => utf16(bytes, u16::from_be_bytes),
         _ => std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.valid_up_to()),
     }
 }
 
-/// What is wrong with a text in which something looks like a blank, or like nothing, and is a letter to
-/// programs.
+/// Returns a diagnostic if `text` contains non-ASCII whitespace or a zero-width character.
 pub fn foreign_blank(text: &str) -> Option<String> {
     let is_unseen = |letter| matches!(letter, '\u{200b}' | '\u{2060}' | '\u{feff}');
     let is_foreign =

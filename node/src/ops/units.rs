@@ -1,6 +1,6 @@
-//! Byte amounts and moments as people write them.
+//! Human-readable sizes and timestamps.
 
-/// An amount for people, as INFO's `_human` fields print it: `1.50G`.
+/// Formats a size like INFO's `_human` fields: `1.50G`.
 pub fn human_bytes(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] =
         [(1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
@@ -12,7 +12,7 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{bytes}B")
 }
 
-/// A moment for people, from milliseconds since 1970: `2026-12-21 00:54:11 UTC`.
+/// Formats Unix milliseconds as `2026-12-21 00:54:11 UTC`.
 pub fn utc_text(ms: u64) -> String {
     let (days, seconds) = (ms / 86_400_000, ms / 1000 % 86_400);
     // Years are counted from March, so that the leap day is the last; 400 of them repeat.

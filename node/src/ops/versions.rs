@@ -1,10 +1,10 @@
-//! What this build speaks and writes, in versions: for `cairn --version`.
+//! This build's protocol and format versions, for `cairn --version`.
 
 use cairn_engine::ENGINE_VERSION;
 use cairn_protocol::cluster::envelope;
 use cairn_store::layout::{backup, log, pool};
 
-/// A line for each thing that two builds must agree on to work on the same data or in one cluster.
+/// Returns one line per version that determines whether two builds can share data or a cluster.
 pub fn text() -> String {
     format!(
         "{}\n\

@@ -1,14 +1,13 @@
-//! One connection: read what is there, decode all of it, run it, answer it, in order.
+//! A client connection: reads, decodes, executes and replies, in order.
 //!
 //! The hot path takes no channel hop and allocates nothing: requests are decoded in place, a run of
-//! reads shares one hold of the shard's read lock, the writes of a batch are encoded straight into
-//! one submission, and all replies leave in one write.
+//! reads shares one acquisition of the shard's read lock, a batch's writes are encoded straight
+//! into one submission, and all replies are sent in one write.
 //!
-//! [`socket`] receives and sends. [`classify`] says what becomes of a request.
-//! [`advance`] runs requests as far as nothing must be waited for; what it
-//! returns tells the loop here what to wait for: [`settle`] for writes, [`awaited`] for what the
-//! server answers in its turn, [`long`] and [`lent`] for long reads. Before all that, [`cold`] fetches pages
-//! of a pool that is larger than memory.
+//! [`socket`] does the I/O. [`classify`] decides how to handle a request. [`advance`] executes
+//! requests until it would have to wait, and tells the loop here what to await: [`settle`] for
+//! writes, [`awaited`] for asynchronous server commands, [`long`] and [`lent`] for large reads.
+//! Beforehand, [`cold`] prefetches pages if the pool is larger than memory.
 
 mod advance;
 mod ahead;
@@ -77,20 +76,22 @@ pub use moved::Moved;
 pub(super) use run::Answered;
 use socket::Socket;
 
-/// Room for one read from a socket.
+/// Buffer size for one socket read.
 pub(super) const READ_BYTES: usize = 32 << 10;
-/// Long requests in a pipeline are read so many at a time, up to so many bytes: each read costs a reply's system call.
+/// Large pipelined requests are read this many at a time, up to `READ_BYTES_MAX`, since each read
+/// also costs a system call for the replies.
 const READ_REQUESTS: usize = 8;
 const READ_BYTES_MAX: usize = 128 << 10;
-/// Requests decoded before they are answered.
+/// Maximum number of requests decoded per batch.
 const BATCH_REQUESTS: usize = 512;
-/// Replies gathered before they are sent though more requests wait.
+/// Replies are flushed at this size even if more requests are pending.
 const FLUSH_BYTES: usize = 1 << 20;
 
-/// The connection is over; nothing more can be sent.
+/// The connection is closed; nothing more can be sent.
 struct Gone;
 
-/// Gives up a client's commands once it is to get no replies. A node that is cut off would hold them for long.
+/// Cancels `work` once the client can get no more replies. A partitioned node could otherwise hold
+/// its commands for a long time.
 fn unless_hung_up(
     client: &Client,
     mut work: Pin<&mut impl Future<Output = Result<(), Gone>>>,
@@ -101,7 +102,7 @@ fn unless_hung_up(
     })
 }
 
-/// Complete requests and the bytes that they lie in.
+/// Decoded requests and their input buffer.
 #[derive(Clone, Copy)]
 struct Requests<'a> {
     frames: &'a Frames,
@@ -118,29 +119,29 @@ impl<'a> Requests<'a> {
         self.frames.argv(at, self.input)
     }
 
-    /// Whether CAIRN.ONCE or CAIRN.IN stands before a command.
+    /// Whether the command has a CAIRN.ONCE or CAIRN.IN prefix.
     fn has_prefix(self, at: usize) -> bool {
         self.frames.hidden(at) > 0
     }
 
-    /// Whether CAIRN.ONCE does. Only that has an odd number of words.
+    /// Whether the command has a CAIRN.ONCE prefix, the only one with an odd number of arguments.
     fn is_named(self, at: usize) -> bool {
         self.frames.hidden(at) % 2 == 1
     }
 
-    /// The request from its CAIRN.IN on, if it has one.
+    /// Returns the request starting at its CAIRN.IN prefix, if it has one.
     fn in_database(self, at: usize) -> Option<Argv<'a>> {
         let from = if self.is_named(at) { PREFIX_WORDS } else { 0 };
         (self.frames.hidden(at) > from).then(|| self.whole(at).slice_from(from))
     }
 
-    /// The request with all those words.
+    /// Returns the request including its prefixes.
     fn whole(self, at: usize) -> Argv<'a> {
         self.frames.whole(at, self.input)
     }
 }
 
-/// A client's connection: its socket, and what it has agreed on with the server.
+/// A client connection: its socket and session state.
 pub(super) struct Connection {
     socket: Socket,
     thread: Rc<Thread>,
@@ -149,32 +150,33 @@ pub(super) struct Connection {
     decoder: RequestDecoder,
     last_command: CommandId,
     spent: turns::Spent,
-    /// What it is to wait for before anything else that it has sent is answered.
+    /// The blocking command that must finish before later requests are served.
     blocked: Option<Blocked>,
-    /// That command as its client sent it, and its database.
+    /// The blocking command as sent, and its database.
     waits_for: Vec<Vec<u8>>,
     waits_in: u64,
     last_branch: Option<Box<names::LastBranch>>,
-    /// Another node may remember what this client watches.
+    /// Another node may hold WATCH state for this client.
     told_to_watch: Cell<bool>,
-    /// Where that node is being told that it watches nothing any more.
+    /// The task that clears the WATCH state on that node.
     forgetting: Option<JoinHandle<()>>,
-    /// Which shard has which keys, and which of [`Shards::version`](crate::routing::Shards::version) that is;
-    /// None while one has all.
+    /// The cached routing table and its [`Shards::version`](crate::routing::Shards::version);
+    /// `None` with a single shard.
     table: Option<(u64, Arc<Table>)>,
-    /// The shard that its commands go to; None while there is one.
+    /// The route of the current commands; `None` with a single shard.
     current: Option<Way>,
-    /// Where the pending requests about some keys go, while keys move.
+    /// During a migration, the shard to which each unit's pending requests were routed.
     taken_ways: BTreeMap<Unit, ShardId>,
-    /// The shard whose keys it watches.
+    /// The shard of the watched keys.
     watched: Option<Way>,
-    /// Which of [`Shards::version`](crate::routing::Shards::version) it was then.
+    /// The [`Shards::version`](crate::routing::Shards::version) at the time of the WATCH.
     watched_version: u64,
-    /// It has waited for writes since it last sent something.
+    /// The connection has awaited writes since it last sent replies.
     has_settled: bool,
-    /// The request at hand has waited for the log to learn of its database's use.
+    /// The current request has already waited for its database access to be logged.
     has_waited_for_uses: bool,
-    /// Which of [`IoThreads::version`](super::tasks::io_threads::IoThreads::version) it found its thread under.
+    /// The [`IoThreads::version`](super::tasks::io_threads::IoThreads::version) at which the
+    /// connection was assigned its thread.
     placed_version: u64,
 }
 
@@ -217,7 +219,7 @@ impl Connection {
         connection
     }
 
-    /// Has the client send as much as its session allows.
+    /// Applies the session's request limits to the socket and decoder.
     fn follow_limits(&mut self) {
         let limits = self.session.limits(&self.thread.settings());
         self.socket.set_limits(&limits);
@@ -226,7 +228,7 @@ impl Connection {
         self.decoder.set_limits(limits);
     }
 
-    /// Serves the client until it goes or is made to.
+    /// Serves the client until it disconnects or is killed.
     pub async fn serve(mut self) {
         std::future::poll_fn(|cx| {
             self.client.set_waker(cx.waker().clone());
@@ -235,11 +237,11 @@ impl Connection {
         .await;
         let client = Arc::clone(&self.client);
         while let Some(mut scratch) = self.socket.receive(&self.decoder).await {
-            // There is more where that came from.
+            // A full buffer means that more input is probably waiting.
             let is_full = scratch.input.len() == scratch.input.capacity();
             self.client.set_answered(true);
             let is_told = match self.session.tracked.is_some() {
-                // In a place of its own, which other connections need not keep.
+                // Boxed to keep every connection's future small.
                 true => Box::pin(self.hear_of_changes()).await,
                 false => Ok(()),
             };
@@ -252,7 +254,7 @@ impl Connection {
                 gone => gone,
             };
             if outcome.is_err() {
-                // There may be writes in them that were never sent on.
+                // The buffers may hold writes that were never submitted.
                 self.thread.drop_scratch(scratch);
                 break;
             }
@@ -339,7 +341,7 @@ impl Connection {
         let mut consumed = 0;
         let larger_than = self.thread.settings().request_larger_than;
         loop {
-            // Before the login each request may change what the next one is allowed.
+            // Before authentication, each request may change the limits for the next.
             let most = match &self.session.seat {
                 Some(_) => turns::TURN_REQUESTS,
                 None if self.session.authenticated => BATCH_REQUESTS,
@@ -361,7 +363,7 @@ impl Connection {
                         self.run_in_turn(account, scratch, (requests, bytes)).await?;
                     }
                 }
-                // All of them together are mostly shorter than what is kept.
+                // Usually the whole batch is below the command log's threshold.
                 if decoded.as_ref().is_ok_and(|bytes| *bytes as u64 >= larger_than) {
                     self.note_large_requests(requests);
                 }
@@ -374,7 +376,7 @@ impl Connection {
                 }
                 Err(error) => {
                     if error == ProtocolError::Tls {
-                        // Its library does not show what it is told.
+                        // A TLS client will not display the error reply, so log it.
                         let address = self.client.address;
                         tracing::info!("closing client {address}: it speaks TLS to a port without");
                     }
@@ -388,11 +390,12 @@ impl Connection {
         }
         let has_waited = std::mem::take(&mut self.has_settled);
         if !has_waited && !scratch.out.is_empty() && self.thread.has_scratches_to_spare() {
-            // Replies that leave one behind the other have their clients woken once for many of them.
+            // Sending replies back to back lets one client wakeup handle many of them.
             let_others_go_first().await;
         }
         if has_waited && let Some(tracked) = &self.session.tracked {
-            // A client that has changed what it keeps is told together with the reply: what it reads next, it keeps.
+            // Send invalidations caused by the client's own writes with the reply, so that its next
+            // read stays cached.
             let shared = &self.thread.shared;
             Box::pin(shared.tracking.settle(shared, &tracked.tracker)).await;
             self.client.outbox.move_to(&mut scratch.out);
@@ -421,7 +424,8 @@ impl Connection {
                 self.ask_read_indexes(scratch).await;
             }
             let next = self.advance(scratch, requests, &mut at);
-            // The reads behind a long reply need new answers: their client may be slow to take it.
+            // Reads after a large reply need new read indexes, since the client may be slow to
+            // receive it.
             may_ask = !scratch.read_indexes.is_empty()
                 && matches!(next, Next::Flush | Next::PinnedRead(_));
             if scratch.is_busy() || !matches!(next, Next::PinnedRead(_)) {
@@ -471,7 +475,7 @@ impl Connection {
                     at += 1;
                 }
                 Next::Http => {
-                    // What came before it was accepted; nobody is told how that went.
+                    // Earlier requests were accepted; finish them without replying.
                     self.settle(scratch).await?;
                     self.warn_of_http();
                     return Err(Gone);
@@ -540,8 +544,7 @@ impl Connection {
         }
     }
 
-    /// This client's way to its shard.
-    /// The way to the first shard, which keeps what concerns no key: users, and what all shards share.
+    /// Returns a client for the first shard, which stores keyless state such as users.
     fn way_to_first<'a>(&'a self, submission: &'a mut Arc<Submission>) -> ShardClient<'a> {
         let first = self.thread.shared.shards.first();
         ShardClient::new(first, self.number(), &self.thread.stats, submission)
@@ -556,13 +559,13 @@ impl Connection {
         }
     }
 
-    /// The way to its shard, whose commands it has sent last.
+    /// Returns the route to the shard of the most recent commands.
     fn current(&self) -> Way {
         let first = || Way::Here(Arc::clone(self.thread.shared.shards.first()));
         self.current.clone().unwrap_or_else(first)
     }
 
-    /// This node's replica of that shard, if it has one.
+    /// Returns the local replica of the current shard, if any.
     fn replica(&self) -> Option<&Arc<Replica>> {
         match &self.current {
             None => Some(self.thread.shared.first_replica()),
@@ -570,7 +573,7 @@ impl Connection {
         }
     }
 
-    /// This connection's number among those of all nodes' lives.
+    /// Returns the session id, which is unique across nodes and restarts.
     fn number(&self) -> u64 {
         session_of(self.thread.shared.clients.life(), self.client.id)
     }

@@ -1,12 +1,12 @@
-//! The server: listeners, connections and the commands about them.
+//! The server: listeners, connections and server-side commands.
 //!
-//! One acceptor deals connections to the [`tasks::io_threads`], single-threaded runtimes all. A
-//! connection's task reads what is there, decodes all complete requests without copying, runs reads
-//! itself under the shard's read lock, hands its writes to the shard as one batch, and writes
-//! all replies at once, in order ([`connection`]). Everything is bounded: request bytes, requests a
-//! batch, time under a lock, reply bytes, clients.
+//! One acceptor distributes connections over the [`tasks::io_threads`], each a single-threaded
+//! runtime. A connection's task reads the available input, decodes all complete requests without
+//! copying, executes reads under the shard's read lock, submits writes as one batch, and sends all
+//! replies together, in order ([`connection`]). Everything is bounded: request bytes, requests per
+//! batch, lock hold time, reply bytes and clients.
 //!
-//! Imports every room below; the composition root builds [`Shared`] and runs [`tasks::listener`].
+//! Imports all lower layers. The composition root builds [`Shared`] and runs [`tasks::listener`].
 
 pub mod acl;
 pub mod clients;
@@ -60,7 +60,7 @@ use crate::transport::SharedTransport;
 use acl::Acl;
 use stop::Stop;
 
-/// What does not change while the process runs.
+/// Properties of the node that are fixed for the life of the process.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// Forty hexadecimal digits, new at each start.
@@ -71,106 +71,106 @@ pub struct Identity {
     pub started: Instant,
     /// The port that clients reach.
     pub port: u16,
-    /// The one where TLS is spoken, or 0.
+    /// The TLS port, or 0.
     pub tls_port: u16,
-    /// The one where Redis Cluster is spoken, or 0.
+    /// The Redis Cluster (direct) port, or 0.
     pub direct_port: u16,
-    /// The one where Redis Sentinel is spoken, or 0.
+    /// The Sentinel port, or 0.
     pub sentinel_port: u16,
-    /// Where HTTP is answered.
+    /// The HTTP listen addresses.
     pub http: Vec<SocketAddr>,
-    /// The medium's name: tmpfs, file, dax.
+    /// The pool's storage type: tmpfs, file or dax.
     pub medium: &'static str,
-    /// The log's, which may be another.
+    /// The log's storage type, which may differ.
     pub log_medium: &'static str,
     /// How the pool is reached, when it is on DAX.
     pub dax: Option<Dax>,
-    /// What `--durability` means on it.
+    /// The effective durability on this storage.
     pub durability: &'static str,
     /// The node's directory.
     pub dir: PathBuf,
-    /// What recovery found.
+    /// The result of recovery.
     pub found: Found,
     /// Microseconds from the start of `main` until the listeners were bound.
     pub ready_us: u64,
 }
 
-/// What all connections share.
+/// State shared by all connections.
 #[derive(Debug)]
 pub struct Shared {
-    /// The options as they are now.
+    /// The current settings.
     pub config: Config,
     /// The counters.
     pub metrics: Arc<Metrics>,
-    /// What was counted lately.
+    /// Recent metric samples.
     pub history: http::history::History,
-    /// What the memory is full of, as far as somebody looked.
+    /// The memory usage breakdown, computed on demand.
     pub holders: http::holders::Holders,
-    /// What holds the data.
+    /// The shards and the routes to them.
     pub shards: Shards,
-    /// What keeps this node's replicas, and knows those of others.
+    /// Manages this node's replicas and tracks those of other nodes.
     pub keeper: Arc<Keeper>,
-    /// The way to the other nodes; None of a lone one.
+    /// The transport to other nodes; `None` on a standalone node.
     pub peers: Option<SharedTransport>,
-    /// What commits of the pools have cost.
+    /// Checkpoint statistics.
     pub commits: Arc<AllCommits>,
-    /// For how long writes have been waiting.
+    /// How long writes have been stalled.
     pub waits: stats::readiness::Waits,
-    /// How far scrubbing has come.
+    /// Scrubbing progress.
     pub scrubbing: Arc<ScrubStats>,
     /// Replies that are copied out of the pool.
     pub copied_out: connection::CopiedOut,
-    /// Bytes of requests that clients have sent before taking replies.
+    /// Bytes of requests buffered while their clients are not reading replies.
     pub sent_ahead: connection::SentAhead,
-    /// What it proves itself with to clients under TLS; None where it speaks none.
+    /// The TLS server certificate; `None` if TLS is disabled.
     pub certificate: Option<Arc<Certificate>>,
     /// The threads that serve connections.
     pub io_threads: IoThreads,
-    /// Who is connected.
+    /// The connected clients.
     pub clients: Registry,
-    /// The tenants among them.
+    /// Resource accounts of tenants.
     pub accounts: Arc<clients::accounts::Accounts>,
-    /// Who may do what.
+    /// Users and their permissions.
     pub acl: Acl,
-    /// The numbers of databases whose names were asked for lately.
+    /// Cache of recently resolved database names.
     pub name_cache: NameCache,
-    /// Who subscribes to what.
+    /// Pub/Sub subscriptions.
     pub pubsub: Arc<PubSub>,
-    /// Who keeps what it has read.
+    /// Client-side caching state (CLIENT TRACKING).
     pub tracking: Arc<Tracking>,
-    /// What happens in shards that are not here.
+    /// Change feeds from shards without a local replica.
     pub feeds: Feeds,
-    /// Who is shown what is executed.
+    /// MONITOR clients.
     pub monitors: Arc<Monitors>,
-    /// Whether clients are to wait.
+    /// CLIENT PAUSE state.
     pub pause: Pause,
-    /// Held by whoever changes what the engine takes note of.
+    /// Serializes changes to the set of events that the engine records.
     pub listening: Mutex<()>,
-    /// Commands that took long, and large ones.
+    /// Logs of slow and large commands.
     pub command_logs: AllCommandLogs,
     /// The cost of the commands on each slot.
     pub slot_stats: SlotStats,
-    /// Which keys take the most, while somebody wants to know.
+    /// Hot key tracking, while enabled.
     pub hot_keys: HotKeys,
-    /// The rows of aggregations that clients take page by page.
+    /// Open aggregation cursors.
     pub cursors: Cursors,
-    /// The values that clients read in place.
+    /// Values mapped by clients (CAIRN.MAP).
     pub mapped: Mapped,
-    /// The files that keys name.
+    /// The artifact store.
     pub artifacts: Arc<Artifacts>,
     /// The state of the RDB file.
     pub saves: rdb::Saves,
-    /// What took long, by kind.
+    /// Latency spikes by event type.
     pub latency: LatencyMonitor,
-    /// The most bytes that the data have taken since the start, as far as somebody looked.
+    /// The highest sampled memory usage since startup, in bytes.
     pub memory_peak: AtomicU64,
     /// When it was last logged that a client sends HTTP, in Unix milliseconds.
     pub http_told_ms: AtomicU64,
-    /// The log's level.
+    /// Controls the log level.
     pub log: LogControl,
-    /// What does not change.
+    /// Fixed properties of the node.
     pub identity: Identity,
-    /// How the process is told to end.
+    /// The shutdown signal.
     pub stop: Arc<Stop>,
     /// Set once clients are to move to another node.
     pub departure: OnceLock<messages::departure::Departure>,
@@ -179,19 +179,19 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Takes note of how many bytes the data take, and says how many it were at most.
+    /// Records the current memory usage and returns the peak, in bytes.
     pub fn note_memory(&self, bytes: u64) -> u64 {
         self.memory_peak.fetch_max(bytes, Ordering::Relaxed).max(bytes)
     }
 
-    /// Forgets what this node knows of a tenant that was deleted.
+    /// Drops this node's state for a deleted tenant.
     fn forget_tenant(&self, db: u64) {
         self.accounts.remove(db);
         self.command_logs.remove(db);
     }
 
-    /// This node's replica of shard 0, which every node has. It holds the users and the map of the shards, and all
-    /// keys until they are spread.
+    /// This node's replica of shard 0, which every node has. It holds the users and the shard map,
+    /// and all keys until the data is sharded.
     #[inline]
     pub fn first_replica(&self) -> &Arc<Replica> {
         self.shards.first().replica()

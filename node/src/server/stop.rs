@@ -1,22 +1,22 @@
-//! How the process is told to end: by a signal, by SHUTDOWN, or because the shard has failed.
+//! Shutdown requests: from a signal, SHUTDOWN or a failed shard.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// Why the process ends.
+/// The reason for a shutdown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// A signal of this name asked for it.
+    /// The named signal was received.
     Signal(&'static str),
     /// A client sent SHUTDOWN.
     Command,
-    /// The shard cannot go on; what happened and what to do.
+    /// A shard has failed; the message gives the cause and a remedy.
     Failed(String),
 }
 
-/// Asked once; everyone may look.
+/// A one-shot, thread-safe shutdown signal.
 #[derive(Debug, Default)]
 pub struct Stop {
     why: OnceLock<Why>,
@@ -25,25 +25,25 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Asks the process to end. The first reason stays.
+    /// Requests a shutdown. The first reason wins.
     pub fn ask(&self, why: Why) {
         if self.why.set(why).is_ok() {
             self.asked.notify_one();
         }
     }
 
-    /// Has connections end, each once what it received is answered. Not before leadership is handed
-    /// over: clients that come back elsewhere are to find somebody who leads.
+    /// Starts draining: each connection closes after answering what it has received. Call this
+    /// after transferring leadership, so that reconnecting clients find a leader.
     pub fn begin(&self) {
         self.begun.store(true, Ordering::Release);
     }
 
-    /// Whether connections are to end.
+    /// Whether connections are draining.
     pub fn has_begun(&self) -> bool {
         self.begun.load(Ordering::Acquire)
     }
 
-    /// Waits until the process is asked to end.
+    /// Waits for a shutdown request.
     pub async fn wait(&self) -> Why {
         loop {
             if let Some(why) = self.why.get() {

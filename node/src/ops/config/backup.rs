@@ -11,11 +11,11 @@ use super::values::{self, memory_value, or_auto};
 /// Arguments of `cairn backup`.
 #[derive(Debug)]
 pub struct BackupArgs {
-    /// Which node is asked, and how it is reached.
+    /// How to connect to the node.
     pub node: HealthArgs,
-    /// The directory that gets a file; None: standard output gets its bytes.
+    /// The output directory; `None` for standard output.
     pub to: Option<PathBuf>,
-    /// Say nothing but errors.
+    /// Print only errors.
     pub quiet: bool,
 }
 
@@ -26,15 +26,15 @@ pub struct RestoreArgs {
     pub from: Option<PathBuf>,
     /// The new node's directory.
     pub dir: PathBuf,
-    /// What the new node may take, if that is to be another than the old one's.
+    /// The new node's memory limit, if different from the old node's.
     pub memory: Option<u64>,
-    /// It is to be the first member of a cluster.
+    /// Make the node the first member of a new cluster.
     pub new_cluster: bool,
-    /// A directory with a node in it is well as it is.
+    /// Succeed without changes if the directory already holds a node.
     pub once: bool,
-    /// Read the backup, and write nothing.
+    /// Verify the backup without writing anything.
     pub check: bool,
-    /// Say nothing but errors.
+    /// Print only errors.
     pub quiet: bool,
 }
 
@@ -92,7 +92,7 @@ pub(super) fn restore_command(dir: Arg) -> Command {
                 .long("memory")
                 .value_name("BYTES")
                 .env_if_set("CAIRN_MEMORY")
-                // All that the node takes, which may share the variable.
+                // Accept the same values as the server, which may share the variable.
                 .value_parser(|text: &str| or_auto(text, memory_value))
                 .help("Refuse what does not fit in so much [default: what the old node could take]"),
         )

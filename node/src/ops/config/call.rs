@@ -15,9 +15,9 @@ use crate::ops::versions;
 /// One command for a node.
 #[derive(Debug)]
 pub struct CallArgs {
-    /// Which node is asked, and as whom.
+    /// The node's address and credentials.
     pub node: HealthArgs,
-    /// The database, unless it is the first.
+    /// The database to select, if any.
     pub db: Option<String>,
     /// The command and its arguments. Without any, each line of standard input is a command.
     pub words: Vec<OsString>,

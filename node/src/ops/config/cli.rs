@@ -35,7 +35,7 @@ pub enum Invocation {
     Check(CheckArgs),
     /// Show what a node's directory is made of.
     Inspect(InspectArgs),
-    /// Keep what can be kept of a damaged log.
+    /// Salvage a corrupt log.
     Repair(RepairArgs),
     /// Ask a running node whether it answers, or is ready to serve.
     Health(HealthArgs),
@@ -43,15 +43,15 @@ pub enum Invocation {
     Call(CallArgs),
     /// Run a cluster on this machine.
     Dev(DevArgs),
-    /// Show or change how the data lie over shards and nodes.
+    /// Show or change the placement of shards and replicas.
     Cluster(ClusterArgs),
     /// Take a backup of a running node.
     Backup(BackupArgs),
-    /// Make a new node of a backup.
+    /// Create a node from a backup.
     Restore(RestoreArgs),
     /// Move data from Redis or Valkey into a running node.
     Import(Box<ImportArgs>),
-    /// Write the data of one moment for Redis.
+    /// Write a point-in-time RDB file.
     Export(ExportArgs),
     /// Serve an agent, or work on databases or models.
     ClientTool(Box<ClientToolArgs>),
@@ -82,7 +82,7 @@ pub struct InspectArgs {
 pub struct RepairArgs {
     /// The node's directory.
     pub dir: PathBuf,
-    /// Go on without what cannot be kept; else it is only shown.
+    /// Discard unrecoverable data instead of only reporting it.
     pub accept_loss: bool,
 }
 
@@ -91,11 +91,11 @@ pub struct RepairArgs {
 pub struct DevArgs {
     /// How many nodes.
     pub nodes: u16,
-    /// The first node's port; the others have those after it.
+    /// The first node's port; the others use consecutive ports.
     pub port: u16,
-    /// Where their data lie, a directory each.
+    /// The parent of the nodes' data directories.
     pub dir: PathBuf,
-    /// What each may take, as `--memory` says it.
+    /// Each node's `--memory` value.
     pub memory: String,
 }
 
@@ -140,7 +140,7 @@ Examples:
 Signals: SIGTERM and SIGINT finish what was accepted, commit, and exit with 0. SIGHUP does nothing.";
 
 const CONFIG_VARIABLE: &str = "CAIRN_CONFIG";
-/// Names `cairn dev` to the nodes that it starts: its pid.
+/// Environment variable that passes the pid of `cairn dev` to the nodes it starts.
 pub const DEV_VARIABLE: &str = "CAIRN_DEV_PID";
 
 const EXIT_CODES: &str = "\
@@ -191,7 +191,7 @@ pub fn parse_command_line(
     }
 }
 
-/// What is wrong is told without the source, which may have a password in it.
+/// Errors omit the source, which may contain a password.
 fn import_invocation(matches: &ArgMatches) -> Result<Invocation, CommandLineError> {
     let node = health_args(matches)?;
     let own = own_settings(matches).unwrap_or_else(|_| Settings::defaults());
@@ -218,7 +218,7 @@ pub(super) fn server_settings(matches: &ArgMatches, line: &Line) -> Result<Setti
     Ok(settings)
 }
 
-/// An empty password among the flags or in the TOML file, or else a sign in the environment.
+/// Detects an empty password in the flags or the TOML file, or else a hint in the environment.
 fn password_hint(matches: &ArgMatches, file: &FileValues) -> Option<PasswordHint> {
     let mut rows = OPTIONS.iter().filter(|row| row.name.starts_with("requirepass"));
     let empty = rows.find_map(|row| {
@@ -228,7 +228,7 @@ fn password_hint(matches: &ArgMatches, file: &FileValues) -> Option<PasswordHint
     empty.or_else(|| PasswordHint::of_environment(&std::env::vars_os().collect::<Vec<_>>()))
 }
 
-/// The file of options, and what it says; nothing where none is named.
+/// Returns the configuration file's path and values; empty if no file is given.
 pub(super) fn config_file(
     matches: &ArgMatches,
 ) -> Result<(Option<&PathBuf>, FileValues), ConfigError> {
@@ -237,7 +237,7 @@ pub(super) fn config_file(
     Ok((path, file))
 }
 
-/// What the flag or else the variable gives; clap has already let the flag win.
+/// Returns an option's value from its flag or environment variable; clap gives the flag precedence.
 fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<Given> {
     let words: Vec<&str> = matches.get_many::<String>(row.name)?.map(String::as_str).collect();
     let source = match matches.value_source(row.name) {
@@ -250,14 +250,14 @@ fn from_matches(matches: &ArgMatches, row: &OptionRow) -> Option<Given> {
     Some(Given { source, value: words.join(" ") })
 }
 
-/// Whether a variable was set by Kubernetes, which tells every container of each service in its
-/// namespace: of one named `cairn` as `CAIRN_PORT=tcp://10.0.0.1:6379`, which is no port to listen on.
-/// Source: Kubernetes, "Discovering services".
+/// Whether a value is a Kubernetes service link. For a service named `cairn`, every container in
+/// the namespace gets `CAIRN_PORT=tcp://10.0.0.1:6379`, which is not a listening port. Source:
+/// Kubernetes, "Discovering services".
 pub(super) fn is_service_link(value: &str) -> bool {
     value.starts_with("tcp://") || value.starts_with("udp://")
 }
 
-/// The names of those of `variables` that look as if they gave an option, and give none.
+/// Returns the `CAIRN_*` variables that match no option.
 pub fn unknown_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value));
     let is_known = |name: &str| {
@@ -307,7 +307,8 @@ fn dev_args(matches: &ArgMatches) -> DevArgs {
     }
 }
 
-/// Variables that count: compose, Helm and many scripts set those empty for which they have no value.
+/// Treats empty environment variables as unset, since Compose, Helm and many scripts use them that
+/// way.
 pub(super) trait EnvIfSet {
     /// Takes its value from `variable` too, unless that is empty.
     fn env_if_set(self, variable: &str) -> Self;
@@ -321,7 +322,7 @@ impl EnvIfSet for Arg {
     }
 }
 
-/// Files of variables hand on the quotes of an empty value. A secret may be that.
+/// Env files pass on the quotes around an empty value. For a secret, the quotes may be the value.
 fn is_as_good_as_unset(variable: &str, value: &OsStr) -> bool {
     let is_secret = ["PASS", "SECRET"].iter().any(|end| variable.ends_with(end));
     value.is_empty() || !is_secret && value.to_str().is_some_and(|text| text_value(text).is_empty())
@@ -337,7 +338,8 @@ pub(super) fn command() -> Command {
         .args(server_args())
         .subcommand(
             Command::new("server")
-                // As `docker run redis redis-server --port 7000` has it.
+                // Allows repeating the program name, as in `docker run redis redis-server --port
+                // 7000`.
                 .alias("cairn")
                 .about("Serve clients; what `cairn` alone does")
                 .args(server_args()),

@@ -1,4 +1,5 @@
-//! The command lines of `cairn mcp`, `db`, `model` and `tenant`. Their crate has their own arguments; the way to a node is added here.
+//! The command lines of `cairn mcp`, `db`, `model` and `tenant`. Their crate defines the tool
+//! arguments; this module adds the connection arguments.
 
 use cairn_tools::{Options, Tool, URL_HELP, options_for, parse_url};
 use clap::error::ErrorKind;
@@ -12,7 +13,7 @@ use super::reach::{HealthArgs, TlsArgs, args_without_url, node_args};
 pub struct ClientToolArgs {
     /// The command.
     pub tool: Tool,
-    /// The addresses, and all else that a URL says.
+    /// The addresses and other options from the URL.
     pub options: Options,
     /// The login, for a URL that has none.
     pub node: HealthArgs,
@@ -24,7 +25,7 @@ pub(super) fn client_tool_commands() -> Vec<Command> {
     let tools = Tool::augment_subcommands(Command::new("cairn"));
     let node = node_args().into_iter().map(|arg| arg.global(true).help_heading("Connection"));
     let with_node = |tool: &Command| {
-        // The help lists these behind the commands for operators.
+        // List these after the operator commands in the help.
         let tool = tool.clone().display_order(100).args(node.clone());
         tool.mut_arg("url", |arg| arg.help(URL_HELP))
     };

@@ -8,9 +8,9 @@ use super::values::integer;
 /// Arguments of `cairn cluster`.
 #[derive(Debug)]
 pub struct ClusterArgs {
-    /// The node that is asked.
+    /// How to connect to the node.
     pub node: HealthArgs,
-    /// What follows `CAIRN.CLUSTER`.
+    /// The arguments of `CAIRN.CLUSTER`.
     pub order: Vec<String>,
     /// Print JSON.
     pub json: bool,
@@ -34,7 +34,7 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
     Command::new("cluster")
         .about("Show how the data lie over shards and nodes, and change it")
         .after_help(EXAMPLES)
-        // Before the order or behind it, as people type them.
+        // Accepted before or after the subcommand.
         .args(node.into_iter().map(|arg| arg.global(true)))
         .subcommand_required(true)
         .subcommand(sub("status", "Show nodes and shards").arg(json))
@@ -58,7 +58,7 @@ pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
 }
 
 pub(super) fn cluster_args(node: HealthArgs, matches: &ArgMatches) -> ClusterArgs {
-    // clap has asked for one.
+    // clap requires a subcommand.
     let (name, given) = matches.subcommand().unwrap_or(("status", matches));
     let words = match name {
         "shards" | "replicas" => &["count"][..],

@@ -1,12 +1,12 @@
-//! Parameters that tools ask for under Redis's names and that have one true value here: what Cairn always
-//! does. `CONFIG SET` accepts that value, and answers any other with the reason.
+//! Redis parameters that have a fixed value in Cairn. `CONFIG SET` accepts that value and rejects
+//! any other with an explanation.
 
-/// A parameter with one value.
+/// A parameter with a fixed value.
 #[derive(Debug)]
 pub(super) struct Fact {
     pub(super) name: &'static str,
     pub(super) value: &'static str,
-    /// What does here what another value would ask for; empty if nothing does.
+    /// A hint at Cairn's alternative; empty if there is none.
     instead: &'static str,
 }
 
@@ -19,10 +19,10 @@ const fn instead(name: &'static str, value: &'static str, instead: &'static str)
 }
 
 impl Fact {
-    /// Whether `CONFIG SET` may set that value.
+    /// Validates a value for `CONFIG SET`.
     ///
     /// # Errors
-    /// Why not.
+    /// The value differs from the fixed one.
     pub(super) fn admit(&self, value: &str) -> Result<(), String> {
         if self.value.eq_ignore_ascii_case(value) {
             return Ok(());
@@ -52,7 +52,7 @@ pub(super) const FACTS: &[Fact] = &[
     instead("appendfilename", "", NO_FILES),
     instead("appenddirname", "", NO_FILES),
     fact("rdbchecksum", "yes"),
-    // Every node takes writes, and none asks for so many replicas, since a write is on a majority anyway.
+    // Every node accepts writes. No replica minimum is needed, since each write reaches a majority.
     fact("replica-read-only", "no"),
     fact("slave-read-only", "no"),
     fact("replica-serve-stale-data", "yes"),
@@ -97,7 +97,7 @@ pub(super) const FACTS: &[Fact] = &[
     fact("socket-mark-id", "0"),
     fact("enable-protected-configs", "no"),
     fact("enable-module-command", "no"),
-    // What was used last is kept with the data, so that all nodes evict alike.
+    // Fixed, so that all nodes evict alike.
     fact("lfu-log-factor", "10"),
     fact("lfu-decay-time", "1"),
     // SORT ALPHA compares bytes, so that all nodes agree.

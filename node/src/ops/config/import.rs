@@ -13,21 +13,21 @@ use super::values;
 /// Arguments of `cairn import`.
 #[derive(Debug)]
 pub struct ImportArgs {
-    /// Which node gets the keys, and how it is reached.
+    /// How to connect to the target node.
     pub node: HealthArgs,
-    /// Where they come from.
+    /// The source of the keys.
     pub from: ImportFrom,
-    /// What becomes of keys that are there already.
+    /// How to handle keys that already exist.
     pub existing: ImportExisting,
-    /// Leave out what the target cannot hold.
+    /// Skip data that the target does not support.
     pub skip_unsupported: bool,
-    /// Read it to its end, and write nothing.
+    /// Verify the source without writing anything.
     pub check: bool,
-    /// End once the source takes no writes any more and nothing is behind.
+    /// Exit once the source is idle and the replication lag is zero.
     pub until_caught_up: bool,
-    /// Where what a running source sends waits for the target.
+    /// Directory for spooling a live source's data.
     pub temp: PathBuf,
-    /// Say nothing but errors.
+    /// Print only errors.
     pub quiet: bool,
 }
 
@@ -51,33 +51,33 @@ pub struct SourceServer {
     pub user: String,
     /// The password, empty for none.
     pub password: String,
-    /// How it is spoken to, if under TLS.
+    /// TLS options, if TLS is used.
     pub tls: Option<TlsArgs>,
 }
 
-/// What becomes of keys that are in the target already.
+/// How to handle keys that already exist in the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportExisting {
-    /// There may be none.
+    /// Fail if there are any.
     Refuse,
-    /// They get the values of the source.
+    /// Overwrite them with the source's values.
     Replace,
-    /// They stay as they are.
+    /// Leave them unchanged.
     Keep,
 }
 
 /// Arguments of `cairn export`.
 #[derive(Debug)]
 pub struct ExportArgs {
-    /// Which node is asked, and how it is reached.
+    /// How to connect to the node.
     pub node: HealthArgs,
     /// The directory of a stopped node instead.
     pub dir: Option<PathBuf>,
     /// The file to write.
     pub file: PathBuf,
-    /// The server that is to load it.
+    /// Properties of the server that will load the file.
     pub options: ExportOptions,
-    /// Say nothing but errors.
+    /// Print only errors.
     pub quiet: bool,
 }
 

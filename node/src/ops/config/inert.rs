@@ -1,19 +1,18 @@
-//! Parameters of Redis's that tune what Cairn does in another way, or need not do. Tools and test suites
-//! set them, and nobody is worse off for it: `CONFIG SET` checks the value as Redis does, keeps it while
-//! the node runs, and changes nothing by it. What would promise something else than Cairn does is no
-//! matter for this table but one of `FACTS`.
+//! Redis tuning parameters that have no effect in Cairn. Tools and test suites set them, so `CONFIG
+//! SET` validates the value as Redis does and remembers it until restart. A parameter that would
+//! promise behavior Cairn lacks belongs in `FACTS` instead.
 
 use super::values::{integer, memory_value, one_of, text_value, yes_no};
 
-/// What a parameter's value may be.
+/// The type of a parameter's value.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     YesNo,
-    /// An integer between these two.
+    /// An integer in this inclusive range.
     Between(u64, u64),
     Bytes,
     OneOf(&'static [(&'static str, ())]),
-    /// What this makes of the text.
+    /// Text, validated and normalized by this function.
     Text(fn(&str) -> Result<String, String>),
 }
 
@@ -21,7 +20,7 @@ enum Kind {
 #[derive(Debug)]
 struct Kept {
     name: &'static str,
-    /// Another name of the same.
+    /// An alternative name; empty if there is none.
     alias: &'static str,
     default: &'static str,
     kind: Kind,
@@ -51,7 +50,7 @@ const FACILITY: Kind = Kind::OneOf(&[
     ("local6", ()),
     ("local7", ()),
 ]);
-/// How to stop when a signal says so; a stop in order commits all data whatever is said.
+/// Shutdown flags for a signal. A clean shutdown persists all data regardless.
 const STOP: Kind = Kind::Text(|text| {
     let words: Vec<String> =
         text_value(text).split_ascii_whitespace().map(str::to_ascii_lowercase).collect();
@@ -94,7 +93,7 @@ const KEPT: &[Kept] = &[
     kept("active-expire-effort", "1", Kind::Between(1, 10)),
     kept("maxmemory-eviction-tenacity", "10", Kind::Between(0, 100)),
     kept("jemalloc-bg-thread", "yes", Kind::YesNo),
-    // What is large is always freed later, and the pool evacuated when that is worth it.
+    // Large values are always freed lazily, and the pool is compacted when worthwhile.
     kept("lazyfree-lazy-eviction", "no", Kind::YesNo),
     kept("lazyfree-lazy-expire", "no", Kind::YesNo),
     kept("lazyfree-lazy-server-del", "no", Kind::YesNo),
@@ -108,7 +107,7 @@ const KEPT: &[Kept] = &[
     kept("active-defrag-threshold-upper", "100", Kind::Between(0, 1000)),
     kept("active-defrag-ignore-bytes", "104857600", Kind::Bytes),
     kept("active-defrag-max-scan-fields", "1000", Kind::Between(1, i64::MAX as u64)),
-    // Dump files and rewritten logs, of which there are none.
+    // Tuning of Redis's RDB saves and AOF rewrites.
     kept("stop-writes-on-bgsave-error", "yes", Kind::YesNo),
     kept("rdbcompression", "yes", Kind::YesNo),
     kept("rdb-save-incremental-fsync", "yes", Kind::YesNo),
@@ -122,7 +121,7 @@ const KEPT: &[Kept] = &[
     kept("aof-disable-auto-gc", "no", Kind::YesNo),
     kept("rdb-del-sync-files", "no", Kind::YesNo),
     kept("sanitize-dump-payload", "no", SANITIZE),
-    // How Redis's replicas follow. Raft has limits of its own.
+    // Redis replication. Raft has its own limits.
     kept("repl-timeout", "60", Kind::Between(1, i32::MAX as u64)),
     known_as(
         "repl-ping-replica-period",
@@ -140,7 +139,7 @@ const KEPT: &[Kept] = &[
         "min-slaves-max-lag",
         kept("", "10", Kind::Between(0, i32::MAX as u64)),
     ),
-    // Raft chooses who leads, and a leader that is stopped in order hands over first.
+    // Raft elects the leader, which transfers leadership before a clean shutdown.
     known_as(
         "replica-priority",
         "slave-priority",
@@ -169,16 +168,16 @@ const KEPT: &[Kept] = &[
         "cluster-slave-validity-factor",
         kept("", "10", Kind::Between(0, i32::MAX as u64)),
     ),
-    // What belongs to options that are off: `syslog-enabled`, `set-proc-title`, `oom-score-adj`.
+    // Details of disabled features: `syslog-enabled`, `set-proc-title`, `oom-score-adj`.
     kept("syslog-ident", "redis", ANY_TEXT),
     kept("syslog-facility", "local0", FACILITY),
     kept("proc-title-template", "{title} {listen-addr} {server-mode}", ANY_TEXT),
     kept("oom-score-adj-values", "0 200 800", OOM_SCORES),
     kept("ignore-warnings", "", ANY_TEXT),
-    // Calls are always counted by how long they took; INFO's latencystats tells these percentiles.
+    // Latency is always tracked; INFO latencystats reports these percentiles.
     kept("latency-tracking", "yes", Kind::YesNo),
     kept(LATENCY_PERCENTILES, "50 99 99.9", PERCENTILES),
-    // What is not run.
+    // Redis's crash reports.
     kept("crash-log-enabled", "yes", Kind::YesNo),
     kept("crash-memcheck-enabled", "yes", Kind::YesNo),
     // How Redis encodes small values; here their length alone decides.
@@ -191,7 +190,7 @@ const KEPT: &[Kept] = &[
 pub struct KeptValues(Vec<(usize, String)>);
 
 impl KeptValues {
-    /// Every parameter with its value, an alias as another.
+    /// Iterates over all parameters and their values, listing aliases separately.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&'static str, String)> {
         KEPT.iter().enumerate().flat_map(|(row, kept)| {
             let set = self.0.iter().find(|(of, _)| *of == row).map(|(_, value)| value.clone());
@@ -206,13 +205,13 @@ impl KeptValues {
         self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
-    /// The percentiles that INFO tells of each command's calls.
+    /// Returns the percentiles that INFO reports for each command.
     pub fn latency_percentiles(&self) -> Vec<f64> {
         let text = self.get(LATENCY_PERCENTILES).unwrap_or_default();
         text.split(' ').filter_map(|share| share.parse().ok()).collect()
     }
 
-    /// Keeps a value; None when there is no such parameter.
+    /// Validates and stores a value. Returns `None` if there is no such parameter.
     pub(super) fn set(&mut self, name: &str, text: &str) -> Option<Result<(), String>> {
         let is_named = |kept: &Kept| kept.name == name || kept.alias == name;
         let row = KEPT.iter().position(is_named)?;

@@ -11,7 +11,7 @@ use super::facts::FACTS;
 use super::options::{Change, OPTIONS, OptionRow};
 use super::settings::Settings;
 
-/// Redis's name of what `--durability` says.
+/// Redis's name for `--durability`.
 const APPENDFSYNC: &str = "appendfsync";
 /// Valkey's name of `--zone`.
 const AVAILABILITY_ZONE: &str = "availability-zone";
@@ -21,11 +21,11 @@ const AVAILABILITY_ZONE: &str = "availability-zone";
 pub enum SetError {
     /// There is no such parameter.
     Unknown(String),
-    /// A parameter refuses what is asked of it.
+    /// The parameter cannot be set to this value.
     Refused {
         /// The parameter.
         name: String,
-        /// Why.
+        /// The reason.
         reason: String,
     },
 }
@@ -48,8 +48,8 @@ impl SetError {
 #[derive(Debug)]
 pub struct Config {
     current: RwLock<Arc<Settings>>,
-    /// Held by whoever changes them: others read meanwhile, for what is changed may have to be looked at
-    /// on a disk first. It holds the names of the parameters that were set, for CONFIG REWRITE.
+    /// Serializes changes without blocking readers, since validation may need disk I/O. Holds the
+    /// names of the parameters that were set, for CONFIG REWRITE.
     changing: Mutex<BTreeSet<String>>,
     version: AtomicU64,
 }
@@ -69,7 +69,7 @@ impl Config {
         Arc::clone(&self.current.read())
     }
 
-    /// Rises with each change, so that who holds an older [`Config::get`] knows to ask again.
+    /// Increases with each change, so that callers can tell when a cached [`Config::get`] is stale.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -88,10 +88,10 @@ impl Config {
         found
     }
 
-    /// Sets all of `pairs`, or none of them. Returns the settings as changed.
+    /// Sets all of `pairs` atomically and returns the new settings.
     ///
     /// # Errors
-    /// What is wrong with a pair, or why `accept` refuses what comes of them together.
+    /// A pair is invalid, or `accept` rejects the resulting settings.
     pub fn set(
         &self,
         pairs: &[(&[u8], &[u8])],
@@ -116,7 +116,7 @@ impl Config {
         Ok(changed)
     }
 
-    /// Takes note that a parameter was set which is stored with the data.
+    /// Records that a parameter stored with the data was set.
     pub fn note_set(&self, name: &str) {
         self.changing.lock().insert(name.to_owned());
     }
@@ -265,12 +265,12 @@ mod tests {
         assert!(twice.is_empty(), "{twice:?}");
     }
 
-    /// A row of the command table keeps them out of SLOWLOG.
+    /// The command table marks them for redaction in SLOWLOG.
     #[test]
     fn every_password_is_a_secret_of_config_set() {
         let settings = Settings::defaults();
         let names = parameters(&settings).map(|(name, _)| name);
-        // A file with a password is named by its path.
+        // The path of a password file is not a secret.
         let is_secret = |name: &&str| {
             let is_named = ["pass", "secret", "masterauth"].iter().any(|word| name.contains(word));
             is_named && !name.ends_with("-file")

@@ -1,4 +1,4 @@
-//! Values from the command line, the environment and the file, laid over the defaults.
+//! Merges values from the command line, environment and file over the defaults.
 
 use std::path::{Path, PathBuf};
 
@@ -14,24 +14,24 @@ pub enum ConfigError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         reason: String,
     },
-    /// The file is not TOML, or holds something that is no option.
+    /// The file is invalid TOML or has an unknown option.
     Content {
         /// The file.
         path: PathBuf,
-        /// Where and what.
+        /// The location and cause.
         reason: String,
     },
-    /// A directive of Redis's that cannot be followed.
+    /// An unsupported or invalid Redis directive.
     Directive {
         /// The file and its line, or the command line.
         source: String,
-        /// Why not, and what to do.
+        /// The cause and a remedy.
         reason: String,
     },
-    /// A value that its option refuses.
+    /// An invalid option value.
     Value {
         /// The flag, variable or file key that gave it.
         source: String,
@@ -68,11 +68,11 @@ pub(super) struct Given {
     pub value: String,
 }
 
-/// What one of the places where options are given says of an option.
+/// Looks up an option in one configuration source.
 pub(super) type Source<'a> = dyn Fn(&OptionRow) -> Option<Given> + 'a;
 
-/// Lays what is given over the defaults: for each option the flag, else the environment, else
-/// the file. Each source answers for one row; the file has been read already.
+/// Builds the settings, taking each option from the first source that has it (flag, environment,
+/// file), or else its default.
 pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigError> {
     let mut settings = Settings::defaults();
     for row in OPTIONS {
@@ -91,7 +91,7 @@ pub(super) fn settings_from(sources: &[&Source<'_>]) -> Result<Settings, ConfigE
 pub(super) struct FileValues {
     path: PathBuf,
     table: toml::Table,
-    /// Those of a redis.conf, in place of the table.
+    /// Used instead of `table` if the file is a redis.conf.
     pub(super) directives: Vec<Directive>,
 }
 
@@ -109,7 +109,7 @@ impl FileValues {
         }
         let content = |reason| ConfigError::Content { path: path.to_owned(), reason };
         let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-            // The error as a whole shows the line too, and that may hold a password.
+            // The full error quotes the line, which may contain a password.
             let before = error.span().and_then(|span| text.get(..span.start));
             let at = before.map(|before| before.split('\n').count());
             let line = at.map(|at| format!("line {at}: ")).unwrap_or_default();
@@ -137,7 +137,7 @@ impl FileValues {
     }
 }
 
-/// What an option is called that was given under Redis's name, or with other dashes.
+/// Suggests the option name for a key that uses Redis's name or underscores.
 fn called_here(key: &str) -> String {
     let key = key.replace('_', "-").to_ascii_lowercase();
     let row = OPTIONS.iter().find(|row| row.name == key || row.config_name == key);

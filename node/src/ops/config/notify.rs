@@ -1,8 +1,8 @@
-//! `notify-keyspace-events`: which events of keys are published, in Redis's letters.
+//! Parses and formats the flags of `notify-keyspace-events`.
 
 use cairn_engine::EventClasses as Classes;
 
-/// What is published of what happens to keys.
+/// Which keyspace notifications are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Notify {
     /// To a channel for each key (`K`).
@@ -27,14 +27,14 @@ const LETTERS: [(char, Classes); 11] = [
     ('n', Classes::NEW),
 ];
 
-/// `A`: all of them but new keys.
+/// `A`: every class except new keys.
 fn all() -> Classes {
     let classes = LETTERS.iter().take_while(|(letter, _)| *letter != 'n');
     classes.fold(Classes::NONE, |all, (_, class)| all.or(*class))
 }
 
 impl Notify {
-    /// The events that are to be told of; none unless they are published somewhere.
+    /// Returns the enabled event classes; none unless `K` or `E` is set.
     pub fn wanted(&self) -> Classes {
         if self.by_key || self.by_event { self.classes } else { Classes::NONE }
     }

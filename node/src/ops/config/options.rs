@@ -1,4 +1,4 @@
-//! THE table of options, by the headings of `--help`.
+//! The table of options, grouped by the headings of `--help`.
 
 mod cluster;
 mod limits;
@@ -14,19 +14,19 @@ use super::settings::Settings;
 /// The headings of `--help`, in its order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// Where data lies and how durable it is.
+    /// Data location and durability.
     Storage,
     /// Addresses and connections.
     Network,
-    /// The other nodes.
+    /// Cluster membership and peers.
     Cluster,
     /// The port for clients of Redis Sentinel.
     Sentinel,
-    /// Who may connect.
+    /// Authentication and access control.
     Security,
     /// Encryption between clients and this node.
     Tls,
-    /// What one client may use up.
+    /// Per-client resource limits.
     Limits,
     /// Logging and the slow log.
     Observability,
@@ -67,7 +67,7 @@ pub struct OptionRow {
     pub config_name: &'static str,
     /// Where `--help` lists it.
     pub group: Group,
-    /// What stands for the value in `--help`.
+    /// The value's placeholder in `--help`.
     pub value_name: &'static str,
     /// The default, as one would type it.
     pub default: &'static str,
@@ -77,7 +77,7 @@ pub struct OptionRow {
     pub change: Change,
     /// May the flag be repeated (and the file hold a list)?
     pub several: bool,
-    /// Reads a value. The error is the phrase Redis uses for such a value.
+    /// Parses and sets a value. Errors use Redis's wording.
     pub set: fn(&mut Settings, &str) -> Result<(), String>,
     /// Prints the value as `CONFIG GET` does.
     pub get: fn(&Settings) -> String,

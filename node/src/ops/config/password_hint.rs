@@ -4,12 +4,13 @@ use std::ffi::OsString;
 
 use super::cli::unknown_variables;
 
-/// One such sign.
+/// A sign that a password was intended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PasswordHint {
     /// The finding, for a message. It never holds a value.
     pub text: String,
-    /// It counts only for a node that has had a password: compose files set variables empty that nobody gave.
+    /// Applies only to a node that had a password before, since Compose sets undefined variables to
+    /// empty.
     pub is_weak: bool,
 }
 

@@ -1,5 +1,6 @@
-//! How the tools reach a node. That is said on their command line, in the environment and in the node's file of
-//! options; and where they run beside it, as a probe in its container does, by its own command line.
+//! Connection arguments of the tools. They come from the command line, the environment and the
+//! node's configuration file, or from the command line of a co-located node (as for a container
+//! probe).
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,24 +22,25 @@ use super::url::ServerUrl;
 use super::values::{integer, path};
 use crate::ops::lock_file;
 
-/// Which node a tool asks, and how it is reached: the arguments of `cairn health`.
+/// The address and credentials with which a tool connects to a node, plus the flags of `cairn
+/// health`.
 #[derive(Clone, Debug, Default)]
 pub struct HealthArgs {
     /// Host name or address, or the absolute path of a Unix socket.
     pub host: String,
     /// Port of the Redis protocol.
     pub port: u16,
-    /// How it is spoken to, if under TLS.
+    /// TLS options, if TLS is used.
     pub tls: Option<TlsArgs>,
     /// User for AUTH, empty for the default one.
     pub user: String,
     /// Password for AUTH, empty for none.
     pub password: String,
-    /// Where the password stands, if not there.
+    /// A file to read the password from instead.
     pub password_file: Option<PathBuf>,
     /// The port that answers probes without a password, if there is one.
     pub http_port: Option<u16>,
-    /// Ask for more than that it runs: that it reads what was agreed.
+    /// Check readiness (the node serves committed data), not just liveness.
     pub ready: bool,
     /// Ask whether the cluster can do without the node for a while.
     pub safe_to_stop: bool,
@@ -47,15 +49,15 @@ pub struct HealthArgs {
 /// What a tool needs to speak TLS with a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsArgs {
-    /// The authorities of the node's certificate.
+    /// The CA certificates that verify the node.
     pub cacert: Option<PathBuf>,
-    /// What the tool proves itself with.
+    /// The client certificate.
     pub cert: Option<PathBuf>,
     /// Its key.
     pub key: Option<PathBuf>,
     /// The key's password, if it is encrypted.
     pub key_pass: String,
-    /// Believe whoever answers.
+    /// Skip verification of the server's certificate.
     pub insecure: bool,
 }
 
@@ -118,8 +120,8 @@ pub(super) fn health_command() -> Command {
         ))
 }
 
-/// How a tool speaks TLS with a node; the names are redis-cli's. The node's own certificate, which its
-/// environment names, is one that a health check in its container can show.
+/// Returns the TLS arguments, named as in redis-cli. The client certificate defaults to the node's
+/// own from the environment, for health checks in its container.
 pub(super) fn connection_args() -> [Arg; 6] {
     let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").value_parser(path);
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
@@ -141,14 +143,14 @@ pub(super) fn connection_args() -> [Arg; 6] {
     ]
 }
 
-/// Which node is asked, as `health` takes it.
+/// Returns the connection arguments of `health`, for use by other tools.
 pub(super) fn node_args() -> Vec<Arg> {
     let args = health_command();
     let is_question = |arg: &Arg| arg.get_id() == "ready" || arg.get_id() == "safe-to-stop";
     args.get_arguments().filter(|arg| !is_question(arg)).cloned().collect()
 }
 
-/// The port that a probe asks at.
+/// Parses a probe's port, ignoring Kubernetes service links.
 fn health_port(text: &str) -> Result<u16, String> {
     if is_service_link(text) { Ok(Settings::defaults().port) } else { integer(text, 0, 65535) }
 }
@@ -157,7 +159,8 @@ fn health_tls_port(text: &str) -> Result<u16, String> {
     if is_service_link(text) { Ok(0) } else { integer(text, 0, 65535) }
 }
 
-/// What is given, over what the node beside says of itself, or else the file of options.
+/// Resolves the connection arguments. Explicit ones override the co-located node's settings, or
+/// else the configuration file.
 pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLineError> {
     let (mut args, tls) = args_without_url(matches)?;
     if let Some(url) = matches.get_one::<String>("url") {
@@ -171,20 +174,20 @@ pub(super) fn health_args(matches: &ArgMatches) -> Result<HealthArgs, CommandLin
     Ok(args)
 }
 
-/// The same before `--url` is read, and the files for TLS that a URL may need.
+/// Like `health_args`, but ignores `--url` and also returns the TLS files that a URL may need.
 pub(super) fn args_without_url(
     matches: &ArgMatches,
 ) -> Result<(HealthArgs, TlsArgs), CommandLineError> {
     let beside = node_beside(matches);
     let own = match (&beside, own_settings(matches)) {
         (Some(own), _) => own.clone(),
-        // Somebody has edited the file of a node that runs, and is not to have it killed for that.
+        // A bad edit of a running node's file must not fail the probe and get the node killed.
         (None, Err(_)) if matches.value_source("config") == Some(ValueSource::EnvVariable) => {
             Settings::defaults()
         }
         (None, own) => own.map_err(CommandLineError::Config)?,
     };
-    // The node beside has the same variables, and knows what its flags make of them.
+    // A co-located node's settings already combine the same variables with its flags.
     let is_given = |name: &str| match matches.value_source(name) {
         Some(ValueSource::EnvVariable) => {
             let mut words = matches.get_raw(name).into_iter().flatten();
@@ -196,7 +199,7 @@ pub(super) fn args_without_url(
         true => matches.get_one::<u16>(name).copied().unwrap_or_default(),
         false => own,
     };
-    // A node that serves TLS alone says so by its options.
+    // Use TLS if the node has only a TLS port.
     let (port, is_tls) = match (port("port", own.port), port("tls-port", own.tls.port)) {
         (0, tls_port @ 1..) => (tls_port, true),
         (port, _) => (port, matches.get_flag("tls")),
@@ -233,7 +236,7 @@ pub(super) fn args_without_url(
     Ok((args, tls))
 }
 
-/// Where a node listens that 127.0.0.1 does not lead to: at another address, or only at its Unix socket.
+/// Returns the address or Unix socket of a node that does not listen on 127.0.0.1.
 fn own_host(own: &Settings) -> Option<String> {
     let usual = [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].map(IpAddr::from);
     match own.bind.first() {
@@ -245,7 +248,7 @@ fn own_host(own: &Settings) -> Option<String> {
 }
 
 impl HealthArgs {
-    /// Has it be the node that a URL names; what that leaves out stays as it was given.
+    /// Applies a URL. The existing credentials are kept if it has none.
     pub(super) fn take(&mut self, url: ServerUrl, tls: TlsArgs) {
         self.http_port = url.port.checked_add(HTTP_PORT_OFFSET);
         (self.host, self.port, self.tls) = (url.host, url.port, url.is_tls.then_some(tls));
@@ -255,12 +258,12 @@ impl HealthArgs {
     }
 }
 
-/// The options of the node that runs beside this tool, if no other is asked. In a container that is its first
-/// process, or the one that holds the directory which the environment names.
+/// Returns the settings of the co-located node, unless the arguments name another. That node holds
+/// the lock on `CAIRN_DIR` or is the container's PID 1.
 fn node_beside(matches: &ArgMatches) -> Option<Settings> {
     let is_other = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
     let others = ["host", "port", "tls-port", "url", "config"];
-    // `import` alone has that one.
+    // Only `import` has `--to`.
     let is_target = matches.try_contains_id("to").is_ok_and(|_| is_other("to"));
     if is_target || others.iter().any(|name| is_other(name)) {
         return None;
@@ -273,7 +276,7 @@ fn node_beside(matches: &ArgMatches) -> Option<Settings> {
     })
 }
 
-/// What the command line of a process says, if that is a node; its words end with zeros.
+/// Parses a process's NUL-separated command line. Returns `None` unless it is a node.
 fn settings_of(line: &[u8]) -> Option<Settings> {
     let words = line.strip_suffix(b"\0")?.split(|byte| *byte == 0);
     let words: Vec<OsString> = words.map(|word| OsString::from_vec(word.to_vec())).collect();
@@ -289,7 +292,7 @@ fn settings_of(line: &[u8]) -> Option<Settings> {
     }
 }
 
-/// What a node's file of options says of the way to it.
+/// Reads the connection-related settings from a node's configuration file.
 pub(super) fn own_settings(matches: &ArgMatches) -> Result<Settings, ConfigError> {
     const ROWS: [&str; 9] = [
         "unixsocket",

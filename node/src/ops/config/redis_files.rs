@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::values::yes_no;
 
-/// The save points of a Redis that was given none.
+/// Redis's default save points.
 const DEFAULT_SAVE_POINTS: [SavePoint; 3] = [
     SavePoint { seconds: 3600, changes: 1 },
     SavePoint { seconds: 300, changes: 100 },

@@ -1,4 +1,5 @@
-//! CONFIG REWRITE: puts changed parameters into the configuration file, and keeps all its other lines.
+//! CONFIG REWRITE: writes changed parameters to the configuration file and preserves all other
+//! lines.
 
 use std::path::Path;
 
@@ -26,7 +27,7 @@ pub fn rewrite(
     users: Option<&[Vec<u8>]>,
 ) -> Result<(), String> {
     let bytes = text::read_bytes(path)?;
-    // Bytes that are no UTF-8 are those of comments, and stay.
+    // Invalid UTF-8 can only occur in comments, and is preserved.
     let old = text::decode(&bytes).map_or(bytes, String::into_bytes);
     let old_text = String::from_utf8_lossy(&old);
     let is_toml = path.extension().is_some_and(|extension| extension == "toml")
@@ -86,7 +87,7 @@ fn name_in(line: &[u8]) -> Option<String> {
     Some(canonical(&String::from_utf8_lossy(&name).to_ascii_lowercase()))
 }
 
-/// One name for all names of a parameter.
+/// Returns the canonical name of a parameter that may have aliases.
 fn canonical(name: &str) -> String {
     match name {
         "lua-time-limit" => "busy-reply-threshold".to_owned(),
@@ -94,7 +95,7 @@ fn canonical(name: &str) -> String {
     }
 }
 
-/// A word as a redis.conf has it.
+/// Quotes a word for redis.conf, if necessary.
 fn quoted(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
     if !word.is_empty() && word.iter().all(is_plain) && !word.starts_with(b"=") {

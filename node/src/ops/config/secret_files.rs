@@ -1,5 +1,5 @@
-//! Secrets that stand in files of their own, as containers are given them: options that name such a
-//! file fill in the option whose value it holds.
+//! Secrets read from files, as is usual in containers. Each `*-file` option fills in the
+//! corresponding secret option.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,12 +9,11 @@ use std::path::Path;
 use super::settings::Settings;
 use crate::ops::{entropy, text};
 
-/// Fills in the passwords and the cluster's secret from the files that the options name. A node that
-/// begins a cluster makes the secret's file where there is none, so that nodes which share a
-/// directory share a secret that nobody had to invent.
+/// Reads the passwords and the cluster secret from their files. A node that bootstraps a cluster
+/// generates a missing secret file, so nodes that share a directory need no manual setup.
 ///
 /// # Errors
-/// A secret that is given twice, a file that cannot be read, or one that holds nothing.
+/// A secret is given twice, or its file is unreadable or empty.
 pub fn read_secret_files(settings: &mut Settings) -> Result<(), String> {
     if let Some(path) = &settings.requirepass_file {
         refuse_both("requirepass", &settings.requirepass)?;
@@ -41,10 +40,10 @@ fn refuse_both(option: &str, given: &str) -> Result<(), String> {
     }
 }
 
-/// What a file holds, without the white space around it.
+/// Reads a secret from a file and trims surrounding whitespace.
 ///
 /// # Errors
-/// That it cannot be read or holds nothing, with its path.
+/// The file is unreadable or empty.
 pub fn read_secret(path: &Path) -> Result<String, String> {
     let text = text::read(path)
         .map_err(|why| format!("cannot read the secret in {}: {why}", path.display()))?;
@@ -54,11 +53,11 @@ pub fn read_secret(path: &Path) -> Result<String, String> {
     }
 }
 
-/// As [`read_secret`]; where there is no file it is made with a new secret, which only its owner may
-/// read. Whoever comes at the same moment gets the same one.
+/// Like [`read_secret`], but creates a missing file with a random secret, readable only by its
+/// owner. Concurrent callers get the same secret.
 ///
 /// # Errors
-/// As [`read_secret`], and that the file cannot be made.
+/// As [`read_secret`], or the file cannot be created.
 pub fn read_or_make_secret(path: &Path) -> Result<String, String> {
     match path.try_exists() {
         Ok(false) => {
@@ -67,21 +66,21 @@ pub fn read_or_make_secret(path: &Path) -> Result<String, String> {
             })?;
             read_secret(path)
         }
-        // An error of the look is one of the read too, which names it.
+        // If the existence check failed, the read reports the same error.
         _ => read_secret(path),
     }
 }
 
 fn make_secret(path: &Path) -> io::Result<()> {
     let secret: String = entropy::secret_32()?.iter().map(|byte| format!("{byte:02x}")).collect();
-    // Complete before it has its name: nobody reads half of it.
+    // Write a temporary file first, so that no reader sees a partial secret.
     let own = path.with_extension(format!("{:016x}.tmp", entropy::random_u64()));
     let mut file = File::options().create_new(true).write(true).mode(0o600).open(&own)?;
     let made = writeln!(file, "{secret}").and_then(|()| file.sync_all());
     let linked = made.and_then(|()| fs::hard_link(&own, path));
     fs::remove_file(&own)?;
     match linked {
-        // Another node was quicker: its secret counts.
+        // Another node won the race; use its secret.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         linked => linked,
     }

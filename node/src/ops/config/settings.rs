@@ -17,10 +17,10 @@ use super::slot_stats::SlotMetrics;
 use super::values::{bind_text, integer, text_value};
 use crate::ops::telemetry::LogLevel;
 
-/// The least memory that a pool is any use with, in bytes.
+/// The minimum usable pool size, in bytes.
 pub const MEMORY_MIN: u64 = 16 << 20;
 
-/// Where it listens unless told otherwise. For some clients `localhost` is the second first.
+/// The default listen addresses. Some clients resolve `localhost` to ::1 first.
 pub(super) const DEFAULT_BIND: &str = "127.0.0.1 -::1";
 
 /// Added to `--port` for the port of the peers.
@@ -29,7 +29,7 @@ pub const PEER_PORT_OFFSET: u16 = 10_000;
 /// Added to `--port` for HTTP.
 pub const HTTP_PORT_OFFSET: u16 = 2000;
 
-/// How far the direct port is above the clients' when it is not given.
+/// Added to `--port` for the default direct port.
 pub const DIRECT_PORT_OFFSET: u16 = 1000;
 
 /// The options of the Sentinel port.
@@ -47,15 +47,15 @@ pub struct Sentinel {
     pub advertise: String,
 }
 
-/// A port that follows from the clients'.
+/// A port that is by default derived from the client port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DerivedPort {
-    /// So far above the clients', if nobody else is there.
+    /// A fixed offset above the client port, if that is free.
     #[default]
     Auto,
-    /// None.
+    /// Disabled.
     Off,
-    /// This one, or the node does not start; 0 lets the system choose.
+    /// Exactly this port, or startup fails; 0 lets the system choose.
     Given(u16),
 }
 
@@ -119,7 +119,7 @@ impl Reads {
     }
 }
 
-/// What a node that does not lead calls itself before clients.
+/// The role that a non-leader reports to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AnnounceRole {
     /// A replica.
@@ -135,20 +135,20 @@ impl AnnounceRole {
         [("auto", AnnounceRole::Auto), ("master", AnnounceRole::Master)];
 }
 
-/// Whether clients prove themselves with a certificate where TLS is spoken.
+/// Whether TLS clients must present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AuthClients {
-    /// Whoever has none is refused.
+    /// A valid certificate is required.
     #[default]
     Yes,
-    /// Nobody is asked for one.
+    /// No certificate is requested.
     No,
-    /// Who has one must have a good one.
+    /// A certificate is optional, but verified if presented.
     Optional,
 }
 
 impl AuthClients {
-    /// All of them with their names.
+    /// The variants and their option values.
     pub const NAMES: [(&'static str, AuthClients); 3] =
         [("yes", AuthClients::Yes), ("no", AuthClients::No), ("optional", AuthClients::Optional)];
 
@@ -167,7 +167,7 @@ pub enum DebugClients {
     All,
     /// None.
     Nobody,
-    /// Those on this machine.
+    /// Only local clients.
     Local,
 }
 
@@ -181,7 +181,7 @@ impl DebugClients {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)] // As in [`Settings`].
 pub struct TlsSettings {
-    /// 0 where no TLS is spoken.
+    /// 0 disables TLS.
     pub port: u16,
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
@@ -189,7 +189,7 @@ pub struct TlsSettings {
     pub ca_cert_file: Option<PathBuf>,
     pub ca_cert_dir: Option<PathBuf>,
     pub auth_clients: AuthClients,
-    /// As it was given; empty for all that there are. So are the lists of ciphers.
+    /// Unparsed; empty allows all. The same goes for the cipher lists.
     pub protocols: String,
     pub ciphers: String,
     pub ciphersuites: String,
@@ -199,7 +199,7 @@ pub struct TlsSettings {
     pub session_cache_timeout_seconds: u64,
 }
 
-/// How many bytes of replies may wait for a client that does not read them.
+/// A limit on a client's output buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
     /// Closed at once above this; 0 means no limit.
@@ -210,21 +210,21 @@ pub struct OutputLimit {
     pub soft_seconds: u64,
 }
 
-/// The same for each class of clients.
+/// The output buffer limit of each client class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimits {
-    /// Those that subscribe to nothing.
+    /// Clients without subscriptions.
     pub normal: OutputLimit,
-    /// Kept, and without effect: replicas are no clients.
+    /// Accepted but unused, since replicas are not clients.
     pub replica: OutputLimit,
-    /// Those that subscribe to something.
+    /// Clients with subscriptions.
     pub pubsub: OutputLimit,
 }
 
-/// A limit of the connections' memory; 0 is none.
+/// A limit on total client memory; 0 means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientMemory {
-    /// So many bytes.
+    /// An absolute number of bytes.
     Bytes(u64),
     /// A share of `maxmemory`.
     Percent(u64),
@@ -234,14 +234,14 @@ pub enum ClientMemory {
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)] // Each field is the option of the same name; the row documents it.
 pub struct Settings {
-    /// Where those come from that were not given otherwise: `--config`.
+    /// The file given with `--config`.
     pub config_file: Option<PathBuf>,
     pub dir: PathBuf,
     /// A devdax device.
     pub pool: Option<PathBuf>,
     pub artifacts_bytes: Option<u64>,
     pub artifacts_cold: Vec<PathBuf>,
-    /// Bytes; None until the composition root has asked the machine.
+    /// In bytes; `None` until derived from the host's memory at startup.
     pub memory: Option<u64>,
     /// Memory for the pages of pools on a disk; None: all that the machine or the container has.
     pub page_cache_bytes: Option<u64>,
@@ -260,7 +260,7 @@ pub struct Settings {
     pub redis_files: RedisFiles,
     /// Empty for a node that has only its Unix socket.
     pub bind: Vec<IpAddr>,
-    /// Those of them that are left out where this machine does not have them.
+    /// The addresses in `bind` that are skipped if unavailable.
     pub bind_if_there: Vec<IpAddr>,
     pub port: u16,
     pub direct_port: DerivedPort,
@@ -286,7 +286,7 @@ pub struct Settings {
     pub direct_advertise: String,
     /// The port for clients of Redis Sentinel.
     pub sentinel: Sentinel,
-    /// Whether a node that stops names another one to its clients.
+    /// Whether a stopping node tells its clients which node to move to.
     pub names_moving_endpoint: bool,
     pub peer_port: u16,
     pub cluster_secret: String,
@@ -325,7 +325,8 @@ pub struct Settings {
     pub log_level: LogLevel,
     pub slowlog_slower_than_us: i64,
     pub slowlog_max_len: usize,
-    /// Requests and replies of so many bytes are kept; `u64::MAX`: none.
+    /// The command log records requests and replies from this size in bytes; `u64::MAX` disables
+    /// it.
     pub request_larger_than: u64,
     pub large_request_max_len: usize,
     pub reply_larger_than: u64,
@@ -333,7 +334,7 @@ pub struct Settings {
     pub slot_metrics: SlotMetrics,
     pub latency_threshold_ms: u64,
     pub busy_reply_threshold_ms: u64,
-    /// What CONFIG SET has set without effect.
+    /// Values of parameters that CONFIG SET accepts but that have no effect.
     pub kept: KeptValues,
     /// Redis's directives that were given, and have no effect.
     pub needless: Needless,
@@ -350,34 +351,34 @@ impl Settings {
         settings
     }
 
-    /// Whether it listens at the addresses that nobody has chosen. Of these it goes without ::1 where another server
-    /// has that: 127.0.0.1 alone is what clients were always promised.
+    /// Whether the default bind addresses are in use. If so, only 127.0.0.1 is required, and ::1 is
+    /// skipped when another server has it.
     pub fn binds_by_default(&self) -> bool {
         bind_text(&self.bind, &self.bind_if_there) == DEFAULT_BIND
     }
 
-    /// Whether an `aclfile` or a redis.conf says who the users are.
+    /// Whether an `aclfile` or a redis.conf defines the users.
     pub fn names_users(&self) -> bool {
         self.aclfile.is_some() || !self.users.is_empty()
     }
 
-    /// How keys are chosen that go when memory is full.
+    /// Returns the eviction policy and sample count.
     pub fn eviction(&self) -> Eviction {
         Eviction { policy: self.maxmemory_policy, samples: self.maxmemory_samples }
     }
 
-    /// Whether there is a port without TLS: `--port 0` means none beside one with TLS, and any that is
-    /// free where it is the only one.
+    /// Whether there is a plaintext port. `--port 0` disables it if a TLS port is set, and
+    /// otherwise picks a free port.
     pub fn has_plain_port(&self) -> bool {
         self.port > 0 || self.tls.port == 0
     }
 
-    /// The port that clients are told of, from which that of the peers follows.
+    /// Returns the port advertised to clients, from which the peer port is derived.
     pub fn client_port(&self) -> u16 {
         if self.has_plain_port() { self.port } else { self.tls.port }
     }
 
-    /// Something for the rows to write their defaults into; never seen outside.
+    /// Returns placeholder settings for the option defaults to overwrite.
     fn blank() -> Settings {
         Settings {
             config_file: None,

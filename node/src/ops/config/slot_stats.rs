@@ -9,12 +9,12 @@ pub struct SlotMetrics {
     pub time: bool,
     /// The bytes of requests and replies.
     pub bytes: bool,
-    /// Whoever set it said `yes`, and is told that again.
+    /// The value was given as `yes`, and is reported that way.
     pub is_all: bool,
 }
 
 impl SlotMetrics {
-    /// Whether anything is.
+    /// Whether any metric is enabled.
     pub fn is_some(self) -> bool {
         self.time || self.bytes
     }

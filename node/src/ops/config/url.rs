@@ -1,18 +1,18 @@
-//! A server as a URL names it: `redis://[user:password@]host[:port]`, or `rediss://` under TLS.
+//! Parses server URLs: `redis://[user:password@]host[:port]`, or `rediss://` for TLS.
 
-/// What a URL says of a server.
+/// A parsed server URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServerUrl {
     pub host: String,
     pub port: u16,
-    /// Empty for the default one.
+    /// Empty for the default user.
     pub user: String,
     pub password: String,
     pub is_tls: bool,
 }
 
 impl ServerUrl {
-    /// Reads one. What is wrong is told without the text, which may have a password in it.
+    /// Parses a URL. Errors omit the input, which may contain a password.
     pub(super) fn parse(text: &str) -> Result<ServerUrl, String> {
         let form = "a server is redis://[user:password@]host[:port], or rediss:// under TLS";
         let (scheme, rest) = text.split_once("://").ok_or(form)?;
@@ -21,11 +21,11 @@ impl ServerUrl {
             "rediss" | "valkeys" => true,
             _ => return Err(format!("it begins with {scheme}://, and {form}")),
         };
-        // What stands behind the host names a database, and the tools are about all of them.
+        // Ignore the database in the path: the tools work on all databases.
         let at = rest.split_once('/').map_or(rest, |(at, _)| at);
         let (login, at) = at.rsplit_once('@').unwrap_or(("", at));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        // Without a port.
+        // The port is optional.
         let has_port =
             at.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
         let full = if has_port { at.to_owned() } else { format!("{at}:6379") };
@@ -36,7 +36,7 @@ impl ServerUrl {
     }
 }
 
-/// `host:port`, where an IPv6 address stands in brackets.
+/// Parses `host:port`; an IPv6 address must be in brackets.
 pub(super) fn host_and_port(text: &str) -> Result<(String, u16), String> {
     let wrong = || "it is HOST:PORT, as 10.0.0.5:6379 or [::1]:6379".to_owned();
     let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
@@ -47,7 +47,7 @@ pub(super) fn host_and_port(text: &str) -> Result<(String, u16), String> {
     }
 }
 
-/// Text of a URL, where `%` and two digits stand for a byte.
+/// Decodes percent-encoding.
 fn unescaped(text: &str) -> Result<String, String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();

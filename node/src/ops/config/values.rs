@@ -1,5 +1,5 @@
-//! Reads values as people write them: after a flag, in a variable, in a file, in CONFIG SET. The errors are
-//! the phrases that Redis uses for such a value.
+//! Parses option values from flags, environment variables, files and CONFIG SET. Errors use Redis's
+//! wording.
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -8,8 +8,8 @@ use cairn_protocol::number::parse_bytes;
 
 use super::settings::{OutputLimit, OutputLimits};
 
-/// A value without the blanks and quotes around it, which redis.conf allows and files of variables
-/// (`docker run --env-file`) hand on. Not for secrets, which may begin and end as they like.
+/// Strips surrounding whitespace and quotes, which redis.conf allows and env files (`docker run
+/// --env-file`) pass on. Not for secrets, which may start or end with any character.
 pub(super) fn text_value(text: &str) -> &str {
     let text = text.trim();
     let within = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
@@ -38,15 +38,15 @@ pub(super) fn at_least(bytes: u64, low: u64) -> Result<u64, String> {
     Err(format!("argument must be between {low} and {} inclusive", i64::MAX))
 }
 
-/// A path. `~` is the home of whoever starts the node, and so is `$HOME`: a shell writes them out only on
-/// its command line, and nobody does in a file or a variable.
+/// Parses a path and expands a leading `~` or `$HOME`, since no shell does so in files or
+/// variables.
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     path_from(text, std::env::var_os("HOME").map(PathBuf::from))
 }
 
 fn path_from(text: &str, home: Option<PathBuf>) -> Result<PathBuf, String> {
     if Path::new(text).exists() {
-        // Whatever it is called: earlier builds took every name as it stood.
+        // An existing path is taken literally, for compatibility with earlier builds.
         return Ok(PathBuf::from(text));
     }
     let text = text_value(text);
@@ -88,7 +88,7 @@ pub(super) fn show_yes_no(is_on: bool) -> String {
     if is_on { "yes" } else { "no" }.to_owned()
 }
 
-/// `auto`, which is None, or what `parse` makes of the text.
+/// Returns `None` for `auto`, and otherwise calls `parse`.
 pub(super) fn or_auto<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -105,8 +105,8 @@ pub(super) fn one_of<T: Copy>(text: &str, names: &[(&str, T)]) -> Result<T, Stri
     })
 }
 
-/// The addresses to listen on, and those of them that need not be there: redis.conf has a minus in front
-/// of these. Of a name that stands for several, as `localhost` does, any will do.
+/// Parses bind addresses. Returns all of them and the optional ones: those with a `-` prefix, as in
+/// redis.conf, and those of a name with several addresses, such as `localhost`.
 pub(super) fn addresses(text: &str) -> Result<(Vec<IpAddr>, Vec<IpAddr>), String> {
     let (mut all, mut if_there) = (Vec::new(), Vec::new());
     for word in text.split([' ', ',', '\t', '\r', '\n', '"', '\'']).filter(|word| !word.is_empty())
@@ -128,7 +128,7 @@ pub(super) fn addresses(text: &str) -> Result<(Vec<IpAddr>, Vec<IpAddr>), String
     Ok((all, if_there))
 }
 
-/// What a host stands for, IPv4 first: that is where the peers look.
+/// Resolves a host. IPv4 comes first, since that is what peers use.
 fn addresses_of(host: &str) -> Option<Vec<IpAddr>> {
     let host = match host {
         "*" => "0.0.0.0",
@@ -149,7 +149,7 @@ pub(super) fn bind_text(all: &[IpAddr], if_there: &[IpAddr]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// The limits that `text` names; those of other classes are as they are `now`.
+/// Parses output buffer limits. Classes not mentioned keep their values from `now`.
 pub(super) fn output_limits(text: &str, now: OutputLimits) -> Result<OutputLimits, String> {
     let words: Vec<&str> = text_value(text).split_ascii_whitespace().collect();
     let mut limits = now;
@@ -185,7 +185,7 @@ pub(super) fn output_limits_text(limits: &OutputLimits) -> String {
     [("normal", normal), ("slave", replica), ("pubsub", pubsub)].map(text).join(" ")
 }
 
-/// Addresses with commas or blanks between them, each HOST:PORT.
+/// Parses HOST:PORT addresses separated by commas or whitespace.
 pub(super) fn peer_addresses(text: &str) -> Result<Vec<String>, String> {
     let words = text_value(text).split([',', ' ', '\t', '\n']).filter(|word| !word.is_empty());
     let address = |word: &str| match word.rsplit_once(':') {

@@ -11,20 +11,21 @@ use cairn_protocol::resp::Argv;
 
 use super::selector::{BadRule, Denied};
 
-/// The databases that a selector allows, each with its family. The rules have the words of Valkey 9.1.
+/// The databases that a selector allows, each with its family. The syntax is Valkey 9.1's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Databases {
     /// `alldbs`
     #[default]
     All,
-    /// `db=1,2,ada`, or none after `resetdbs`. Each name has its number as far as that is known, or a placeholder.
+    /// `db=1,2,ada`, or none after `resetdbs`. Each name maps to its number, or to a placeholder
+    /// until resolved.
     Only(BTreeSet<u64>, BTreeMap<Vec<u8>, u64>),
 }
 
 /// The database that a user sees as database 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Home {
-    /// Its number; a placeholder while that of its name is not known.
+    /// The database number, or a placeholder until the name is resolved.
     pub db: u64,
     /// Its name.
     pub name: Option<Vec<u8>>,
@@ -33,7 +34,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// The home that a rule gives a user; None if it is about something else.
+    /// Parses a `home=` or `nohome` rule. Returns `None` for any other rule.
     pub fn of_rule(rule: &[u8]) -> Option<Result<Option<Home>, BadRule>> {
         if rule.eq_ignore_ascii_case(b"nohome") {
             return Some(Ok(None));
@@ -65,7 +66,7 @@ impl Home {
 }
 
 impl Databases {
-    /// The databases that a rule allows; None if it is about something else.
+    /// Parses a database rule. Returns `None` for any other rule.
     pub fn of_rule(rule: &[u8]) -> Option<Result<Databases, BadRule>> {
         let (names, numbers): (Vec<&[u8]>, Vec<&[u8]>) = match &rule.to_ascii_lowercase()[..] {
             b"alldbs" => return Some(Ok(Databases::All)),
@@ -79,7 +80,7 @@ impl Databases {
         Some(numbers.map(|numbers| Databases::Only(numbers, names)))
     }
 
-    /// The rule that makes them.
+    /// Formats the set as a rule.
     pub fn describe(&self) -> String {
         let Databases::Only(numbers, names) = self else { return "alldbs".to_owned() };
         let names = names.keys().map(|name| name.escape_ascii().to_string());
@@ -87,7 +88,7 @@ impl Databases {
         if all.is_empty() { "resetdbs".to_owned() } else { format!("db={}", all.join(",")) }
     }
 
-    /// The names among them, with their numbers.
+    /// Returns the named databases with their numbers.
     pub fn names(&self) -> impl Iterator<Item = (&[u8], u64)> {
         let names = if let Databases::Only(_, names) = self { Some(names) } else { None };
         names.into_iter().flatten().map(|(name, db)| (&name[..], *db))
@@ -105,7 +106,7 @@ impl Databases {
             }
     }
 
-    /// The same of a name, before it is looked up.
+    /// Whether the user may use a database, given its unresolved name.
     fn allow_name(&self, home: Option<&Home>, name: &[u8]) -> bool {
         home.is_none_or(|home| home.name.as_deref() == Some(name))
             && match self {
@@ -114,10 +115,10 @@ impl Databases {
             }
     }
 
-    /// Whether such a user may execute a command in the database `db`.
+    /// Checks the databases that a command accesses when `db` is selected.
     ///
     /// # Errors
-    /// The database that it may not use.
+    /// The first database that is not permitted.
     pub fn check(
         &self,
         home: Option<&Home>,
@@ -128,7 +129,7 @@ impl Databases {
         if home.is_none() && *self == Databases::All {
             return Ok(());
         }
-        // These mean only a user's home, or only its tenant.
+        // These commands are scoped to the user's home or tenant.
         let is_at_home = |home: &Home| match spec.id {
             CommandId::Monitor | CommandId::ClientTracking => database::tenant(home.db).is_some(),
             id => id == CommandId::FlushAll,
@@ -165,19 +166,19 @@ fn value_of<'a>(rule: &'a [u8], key: &str) -> Option<&'a [u8]> {
     first.eq_ignore_ascii_case(key.as_bytes()).then_some(value)
 }
 
-/// Whether the names in a user's rules must have their numbers before a command. A client can always log in anew, and an
-/// operator can make room for a name.
+/// Whether the database names in a user's rules must be resolved before this command. Exempts
+/// logins, and admin commands so that an operator can free space for a name.
 pub fn needs_numbers(spec: &Spec) -> bool {
     uses_selected(spec)
         || !spec.flags.contains(Flags::NO_AUTH) && !spec.flags.contains(Flags::ADMIN)
 }
 
-/// Whether a command shows or ends the script that runs.
+/// Whether a command inspects or kills the running script.
 pub fn is_about_running_script(spec: &Spec) -> bool {
     matches!(spec.id, CommandId::ScriptKill | CommandId::FunctionKill | CommandId::FunctionStats)
 }
 
-/// Whether a command reads or changes the selected database. The commands of a script are judged one by one.
+/// Whether a command accesses the selected database. A script's commands are checked individually.
 fn uses_selected(spec: &Spec) -> bool {
     match spec.answered_by {
         AnsweredBy::Server => {
@@ -195,7 +196,7 @@ fn needs_all(spec: &Spec, argv: Argv<'_>) -> bool {
     match spec.id {
         Id::FlushAll | Id::DbList | Id::Monitor | Id::BackupBegin | Id::Sync => true,
         Id::ClusterGetKeysInSlot | Id::ClusterCountKeysInSlot => true,
-        // Notices of changes name keys, and no database.
+        // Invalidation messages name keys without their database.
         Id::ClientTracking => argv.iter().any(|word| word.eq_ignore_ascii_case(b"bcast")),
         _ => spec.shards == Shards::Together,
     }

@@ -1,7 +1,8 @@
-//! Whether `requirepass` or the stored default user decides who gets in.
+//! Precedence between `requirepass` and the stored default user.
 //!
-//! A password that a command has set is kept. In all other cases a node that starts with `requirepass` asks for it.
-//! A member whose file closes the default user stays closed, although its cluster takes no users from the file.
+//! A password set by a command is kept. Otherwise a node started with `requirepass` requires it. A
+//! member whose file denies unauthenticated access keeps denying it, even if the cluster does not
+//! load users from that file.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +16,7 @@ use super::user::User;
 pub(super) struct DefaultUser {
     /// The default user of this node's `aclfile` or `user` lines.
     configured: Mutex<Option<Arc<User>>>,
-    /// How often the users had changed when this node first had the cluster's.
+    /// The users' change count when this node first synchronized with the cluster.
     changes_at_start: OnceLock<u64>,
     cached: Mutex<Option<WithRequirepass>>,
 }
@@ -29,7 +30,7 @@ struct WithRequirepass {
 }
 
 impl DefaultUser {
-    /// Takes note of the default user that this node's options name.
+    /// Records the default user from this node's configuration.
     pub(super) fn set_configured(&self, user: Option<User>) {
         *self.configured.lock() = user.map(|mut user| {
             user.set_password_source(PasswordSource::File, 0);

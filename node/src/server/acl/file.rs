@@ -7,10 +7,10 @@ use super::user::{User, merge_selectors};
 use crate::ops::config::Settings;
 use crate::ops::{durable, text};
 
-/// The users that the options name: those of the `aclfile`, or of the `user` lines of a redis.conf.
+/// Returns the users defined by the `aclfile` or by the `user` lines of a redis.conf.
 ///
 /// # Errors
-/// The lines that are wrong.
+/// Lists the invalid lines.
 pub fn configured(settings: &Settings) -> Result<Vec<User>, String> {
     let hear_all = settings.users_hear_all;
     if let Some(path) = &settings.aclfile {
@@ -21,11 +21,11 @@ pub fn configured(settings: &Settings) -> Result<Vec<User>, String> {
     }))
 }
 
-/// Refuses a file without users where no password takes their place. A failed copy or a missing secret leaves such
-/// a file.
+/// Rejects an `aclfile` without users unless `requirepass` is set. A failed copy or a missing
+/// secret leaves such a file.
 ///
 /// # Errors
-/// The reason, and what to do.
+/// The cause and a remedy.
 pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
     match &settings.aclfile {
         Some(path) if users.is_empty() && settings.requirepass.is_empty() => Err(format!(
@@ -37,10 +37,10 @@ pub fn refuse_empty(settings: &Settings, users: &[User]) -> Result<(), String> {
     }
 }
 
-/// The users of a file; `hear_all`: they may use all channels unless their rules say otherwise.
+/// Reads the users from a file. With `hear_all`, they may use all channels by default.
 ///
 /// # Errors
-/// All lines that are wrong, for people.
+/// Lists the invalid lines.
 fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
     let content = text::read_commented(path)
         .map_err(|why| format!("cannot read the users in {}: {why}", path.display()))?;
@@ -53,7 +53,7 @@ fn read(path: &Path, hear_all: bool) -> Result<Vec<User>, String> {
     }))
 }
 
-/// The users of some lines, each of which comes with its place.
+/// Collects parsed lines, reporting errors and duplicates with their locations.
 fn collect(
     lines: impl Iterator<Item = (String, Result<User, String>)>,
 ) -> Result<Vec<User>, String> {
@@ -79,7 +79,7 @@ fn user_of(line: &[u8], hear_all: bool) -> Result<User, String> {
     user_with(words, hear_all)
 }
 
-/// The user of a name and its rules.
+/// Parses a user name followed by rules.
 fn user_with<'a>(
     mut words: impl Iterator<Item = &'a [u8]>,
     hear_all: bool,
@@ -98,7 +98,7 @@ fn user_with<'a>(
 /// Writes users to a file.
 ///
 /// # Errors
-/// What failed.
+/// An I/O operation fails.
 pub fn write(path: &Path, users: &super::records::Rules) -> io::Result<()> {
     let lines =
         users.iter().map(|(name, rules)| [b"user ", &name[..], b" ", rules, b"\n"].concat());
@@ -126,7 +126,7 @@ mod tests {
         let own = state().1;
         assert_eq!(state(), (0o600, own), "a new one");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).expect("it is ours");
-        // Only root can give it to somebody else.
+        // Only root can change the owner.
         let other = if own == 0 { 4711 } else { own };
         std::os::unix::fs::chown(&file, Some(other), None).expect("it may be given away");
         write(&link, &[(user.name().to_vec(), user.describe())].into()).expect("written");

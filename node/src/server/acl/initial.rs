@@ -1,11 +1,12 @@
-//! What a member of a cluster knows of the users when it starts.
+//! Initial synchronization of users on a cluster member.
 //!
-//! Its pool says who they were when it stopped, or nothing at all if it joins. So it asks the leader before it lets
-//! anybody in. A member that finds no leader goes by what it has: whoever came in by that is closed as soon as it
-//! turns out to be outdated.
+//! The member's pool has the users as of its last shutdown, or none if it is joining, so it asks
+//! the leader before admitting clients. Without a leader it uses its local copy, and closes the
+//! affected clients if that turns out to be stale.
 //!
-//! Clients also wait until it has the leader's map of the shards. Else KEYS and FLUSHDB would go to too few shards.
-//! In a new cluster they wait for the switch to the newest engine, before which its commands would be refused.
+//! Clients also wait for the leader's shard map, or KEYS and FLUSHDB could miss shards. In a new
+//! cluster they also wait for the switch to the newest engine, whose commands would be rejected
+//! until then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,34 +24,34 @@ use crate::routing::client::ShardClient;
 use crate::server::Shared;
 use crate::shard::batch::Submission;
 
-/// How well a node knows the users.
+/// How current a node's view of the users is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Knows {
-    /// Not at all: nobody is let in.
+    /// Not loaded: no client is admitted.
     #[default]
     Nothing,
-    /// As they were when it stopped.
+    /// As of the node's last shutdown.
     Former,
-    /// As the cluster has agreed on them.
+    /// Synchronized with the cluster.
     Current,
 }
 
-/// How long the leader may take to say who they are.
+/// Timeout for a query to the leader.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two questions.
+/// Interval between queries.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The same once clients are let in.
+/// Interval between queries once clients are admitted.
 const PAUSE_OPEN: Duration = Duration::from_millis(100);
-/// The same while a missing password keeps them out.
+/// Interval between checks while a missing password locks clients out.
 const PAUSE_CLOSED: Duration = Duration::from_secs(5);
-/// How long the cluster may take to agree on the users of `--aclfile`.
+/// How long to wait for the users of `--aclfile` to be committed.
 const FILE_WITHIN: Duration = Duration::from_secs(2);
-/// Limit on the wait for that switch, which a member that is down delays indefinitely.
+/// How long to wait for the engine switch, which a member that is down delays indefinitely.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// Names that the leader looks through at a time.
+/// The COUNT argument for scanning the leader's users.
 const NAMES: &[u8] = b"500";
 
-/// Has a member know the users, and lets clients in once it does. Ends when it hears itself what the cluster agrees on.
+/// Loads a member's users and then admits clients. Returns once the local replica is current.
 pub async fn learn(shared: &Shared, stats: &Stats) {
     let (replica, start) = (shared.first_replica(), clock::now());
     let has_file = shared.config.get().names_users();
@@ -104,8 +105,8 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
     }
 }
 
-/// Whether a member may begin to serve as far as its password goes; false after a wait. One with a new disk has only
-/// its peers to tell it that an empty password is a mistake.
+/// Whether the password setup allows this member to serve; sleeps before returning false. With a
+/// new disk, only the peers can reveal that an empty password is a mistake.
 async fn may_serve(shared: &Shared) -> bool {
     let settings = shared.config.get();
     if settings.allows_unauthenticated || !shared.acl.default_user(&settings).is_open_to_keys() {
@@ -126,13 +127,13 @@ async fn may_serve(shared: &Shared) -> bool {
     false
 }
 
-/// What the leader says of the users.
+/// The result of fetching the users from the leader.
 enum Told {
-    /// These are they.
+    /// A newer set of users.
     Users(Users),
-    /// They are those that this node knows.
+    /// This node's users are current.
     NothingNew,
-    /// It does not answer, or they change meanwhile.
+    /// No reply, or the users changed during the read.
     Nothing,
 }
 
@@ -146,13 +147,13 @@ async fn ask(shared: &Shared, stats: &Stats) -> Told {
     }
 }
 
-/// How often the leader has seen the users change.
+/// Reads the leader's change count.
 async fn changes(way: &mut ShardClient<'_>) -> Option<u64> {
     let told = way.read_hidden(CommandId::Get, &[&[CHANGES]]).await?.pop()?;
     Some(told.as_bytes().and_then(parse_u64).unwrap_or(0))
 }
 
-/// The users as they are after so many changes; None if there are more by then.
+/// Reads all users. Returns `None` if the change count is no longer `before`.
 async fn read_users(way: &mut ShardClient<'_>, before: u64) -> Option<Users> {
     let pattern = [USER, b"*"].concat();
     let (mut users, mut cursor) = (BTreeMap::new(), b"0".to_vec());

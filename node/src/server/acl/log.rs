@@ -1,4 +1,4 @@
-//! ACL LOG: what was denied on this node.
+//! ACL LOG: recent denials on this node.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::selector::Denied;
 
-/// Denials that are alike count as one within so many milliseconds, as in Redis.
+/// Identical denials within this window are merged, as in Redis.
 const ALIKE_MS: u64 = 60_000;
 /// Names are cut to this length. Any client can send one of megabytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -42,7 +42,7 @@ impl Reason {
     }
 }
 
-/// Why a command was denied, and what of it.
+/// Returns the reason and object to log for a denial.
 pub fn reason(denied: Denied, spec: &'static Spec, argv: Argv<'_>) -> (Reason, Vec<u8>) {
     match denied {
         Denied::Command => (Reason::Command, spec.name.into()),
@@ -57,28 +57,28 @@ pub fn reason(denied: Denied, spec: &'static Spec, argv: Argv<'_>) -> (Reason, V
 /// A denial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// How often it came.
+    /// Number of occurrences.
     pub count: u64,
-    /// Why.
+    /// The kind of denial.
     pub reason: Reason,
-    /// Where the command stood: `toplevel`, `multi`, `lua`.
+    /// The command's context: `toplevel`, `multi` or `lua`.
     pub context: &'static str,
     /// The command, key or channel, or for a login the command that asked for it.
     pub object: Vec<u8>,
-    /// Who.
+    /// The user name.
     pub user: Vec<u8>,
     /// The client's line, as CLIENT LIST has it.
     pub client: String,
-    /// Rising, never used twice while the process runs.
+    /// Increasing, and unique within the process.
     pub id: u64,
-    /// Unix time in milliseconds when it came first, ...
+    /// First occurrence, in Unix milliseconds.
     pub created_ms: u64,
-    /// ... and last.
+    /// Last occurrence, in Unix milliseconds.
     pub updated_ms: u64,
 }
 
 impl Entry {
-    /// What `client` was denied, whose line this is; the log adds number and times.
+    /// Creates an entry; `client` is the CLIENT LIST line. The log fills in the id and times.
     pub fn new(
         reason: Reason,
         context: &'static str,
@@ -108,7 +108,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Keeps a denial, and at most `max_len` in all. `id` and times are set here.
+    /// Records a denial and trims the log to `max_len`. Sets the entry's id and times.
     pub fn push(&self, mut entry: Entry, now_ms: u64, max_len: usize) {
         let mut entries = self.entries.lock();
         let is_alike = |known: &Entry| {
@@ -136,7 +136,7 @@ impl Log {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
-    /// Forgets all.
+    /// Clears the log.
     pub fn reset(&self) {
         self.entries.lock().clear();
     }

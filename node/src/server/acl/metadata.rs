@@ -13,7 +13,7 @@ const SUFFIX: &str = " resetkeys ";
 /// Where the default user's password, or the lack of one, comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PasswordSource {
-    /// ACL SETUSER or CONFIG SET. Builds without metadata store every user so.
+    /// ACL SETUSER or CONFIG SET. Also assumed for users stored without metadata.
     #[default]
     Command = 0,
     /// An `aclfile` or a `user` line, which gave the whole user.
@@ -25,16 +25,17 @@ pub enum PasswordSource {
 /// A user's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// Tells a user from earlier ones of the same name. 0 if it was made while a node did not know ids.
+    /// Distinguishes a user from earlier ones of the same name. 0 if created while some node did
+    /// not support ids.
     pub id: u64,
-    /// Only the default user has another than `Command`.
+    /// Always `Command` except for the default user.
     pub source: PasswordSource,
-    /// The number of the change of the users that stored `source`, or a lower one.
+    /// A lower bound on the change count at which `source` was stored.
     pub change: u64,
 }
 
 impl Metadata {
-    /// Returns `rules` with this in them.
+    /// Embeds the metadata in `rules`.
     pub(super) fn attach(self, mut rules: Vec<u8>) -> Vec<u8> {
         if self != Metadata::default() {
             let (Metadata { id, source, change }, at) = (self, offset_in(&rules));
@@ -67,7 +68,7 @@ impl Metadata {
     }
 }
 
-/// A tenant is known by its first rule.
+/// Returns the metadata's offset. A tenant's rule must stay first.
 fn offset_in(rules: &[u8]) -> usize {
     let first_blank = rules.iter().position(|byte| *byte == b' ');
     first_blank.filter(|_| is_tenant(rules)).map_or(0, |at| at + 1)

@@ -1,9 +1,9 @@
-//! Who may do what: users, as ACL SETUSER makes them.
+//! Access control: users as defined by ACL SETUSER.
 //!
-//! The cluster agrees on its users: they lie with the data, in the hidden database ([`records`]), and every node
-//! looks there ten times a second. A [`user`] has passwords and [`selector`]s; a [`log`] remembers what was
-//! denied on this node; [`file`] reads and writes users as Redis's `aclfile` has them. [`initial`] is what a node knows
-//! of them at its start: until it does, nobody is let in.
+//! Users are replicated: they are stored in the hidden database ([`records`]), which every node
+//! polls ten times per second. A [`user`] has passwords and [`selector`]s. [`log`] records denials
+//! on this node, and [`file`] reads and writes Redis's `aclfile` format. [`initial`] loads the
+//! users at startup; no client is admitted before that.
 
 pub mod databases;
 mod default_user;
@@ -49,53 +49,54 @@ use crate::server::acl::records::{Rules, UserChange, Users};
 use crate::shard::batch::Batch;
 use crate::shard::replica::Replica;
 
-/// So many users are read anew after each change. More are read one at a time, when they are needed.
+/// Up to this many users are all reloaded after each change. Beyond that, each is read on demand.
 const IN_MEMORY_MAX: u64 = 1000;
-/// The same while a member of an older build may roll them back, so that this node has to bring them back.
+/// The same limit while an older member may roll users back, so that this node must be able to
+/// restore them.
 const IN_MEMORY_MAX_BESIDE_OLDER: u64 = 100_000;
-/// Users whose rules are kept as they were understood. Beyond that the node begins anew.
+/// Capacity of the parsed-user cache, which is cleared when full.
 const PARSED_MAX: usize = 20_000;
-/// For so long a node waits to hear of a change that the cluster has agreed on.
+/// How long a node waits to see a committed change.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// A user as it was last looked up.
+/// A cached user lookup.
 #[derive(Debug)]
 struct Parsed {
-    /// Under which [`Acl::version`] that was.
+    /// The [`Acl::version`] at the time of the lookup.
     version: u64,
-    /// Its rules, and what they mean. None for a default user that the cluster does not keep.
+    /// The raw rules and the parsed user. `None` for a default user that is not stored.
     user: Option<(Vec<u8>, Arc<User>)>,
 }
 
-/// The users, as this node knows them.
+/// This node's view of the users.
 #[derive(Debug, Default)]
 pub struct Acl {
     kept: RwLock<Users>,
-    /// The replica in whose pool they lie.
+    /// The first shard's replica, which stores the users.
     first: OnceLock<Weak<Replica>>,
     parsed: Mutex<HashMap<Vec<u8>, Parsed>>,
-    /// How well.
+    /// How current this view is.
     knows: watch::Sender<Knows>,
-    /// The highest count of changes that this node's own data have shown.
+    /// The highest change count seen in the local replica.
     own_changes: AtomicU64,
-    /// Rises when they change, so that sessions know to ask again.
+    /// Incremented on each change, so that sessions reload their user.
     version: AtomicU64,
-    /// The default user where the cluster keeps none, and the password that it was made of.
+    /// The implicit default user, and the `requirepass` it was built from.
     usual: Mutex<Option<(String, Arc<User>)>>,
     default: DefaultUser,
-    /// The commands that no user of this node has.
+    /// Commands disabled for all users on this node.
     disabled: Vec<CommandId>,
-    /// What was denied.
+    /// The ACL LOG.
     pub log: Log,
 }
 
 impl Acl {
-    /// Of a node that knows no stored users yet.
+    /// Creates the state with no stored users loaded.
     pub fn new(settings: &Settings) -> Acl {
         Acl { disabled: settings.disabled_commands.clone(), ..Acl::default() }
     }
 
-    /// Takes note of the users that this node's options name.
+    /// Records the users defined in this node's configuration.
     pub fn set_configured(&self, users: &[User]) {
         let default = users.iter().find(|user| user.name() == DEFAULT).cloned();
         self.default.set_configured(default.map(|user| user.without_commands(&self.disabled)));
@@ -113,7 +114,7 @@ impl Acl {
         if name == DEFAULT { Some(self.default_user(settings)) } else { self.kept_user(name, None) }
     }
 
-    /// The user of who has not logged in.
+    /// Returns the user for clients that have not authenticated.
     pub fn default_user(&self, settings: &Settings) -> Arc<User> {
         self.default_of(self.kept_user(DEFAULT, None), settings)
     }
@@ -123,12 +124,12 @@ impl Acl {
         self.default.choose(stored, self.usual(settings), &settings.requirepass)
     }
 
-    /// The user of stored rules, on this node.
+    /// Parses stored rules and removes this node's disabled commands.
     fn parse(&self, name: &[u8], rules: &[u8]) -> Arc<User> {
         Arc::new(records::made(name, rules).without_commands(&self.disabled))
     }
 
-    /// A user that the cluster keeps. A caller that holds the first shard's lock gives its `view`.
+    /// Looks up a stored user. A caller that holds the first shard's lock must pass its `view`.
     fn kept_user(&self, name: &[u8], view: Option<View<'_>>) -> Option<Arc<User>> {
         let version = self.version();
         let known = match self.parsed.lock().get(name) {
@@ -151,14 +152,14 @@ impl Acl {
         if parsed.len() >= PARSED_MAX {
             parsed.clear();
         }
-        // Names that anybody may send take no memory.
+        // Do not cache misses: any client can send arbitrary names.
         if found.is_some() || name == DEFAULT {
             parsed.insert(name.to_vec(), Parsed { version, user });
         }
         found
     }
 
-    /// The rules of all users that the cluster keeps.
+    /// Returns the rules of all stored users.
     fn kept_rules(&self) -> Rules {
         if let Some(rules) = &self.kept.read().rules {
             return rules.clone();
@@ -200,8 +201,9 @@ impl Acl {
         self.kept_user(DEFAULT, None).is_some()
     }
 
-    /// What gives the default user another password, or none, where the cluster keeps that user: otherwise
-    /// `requirepass` says it. `before` are the settings with the former password.
+    /// Returns the change that sets or clears the stored default user's password. It is empty if
+    /// that user is not stored, since `requirepass` then applies directly. `before` has the
+    /// previous password.
     pub fn with_password(&self, password: &str, before: &Settings) -> UserChange {
         let mut user = User::clone(&self.default_user(before)).with_password(password);
         user.set_password_source(PasswordSource::Command, self.changes() + 1);
@@ -209,11 +211,11 @@ impl Acl {
         UserChange { put, remove: Vec::new() }
     }
 
-    /// What brings the users back that this node knows, if older ones came with a snapshot that the data
-    /// were rolled back to: that happens while a member of an older build is in the cluster.
+    /// Adds operations that restore the known users if a snapshot rollback reverted them, which can
+    /// happen while the cluster has an older member. Returns whether it added any.
     pub fn bring_back(&self, view: View<'_>, batch: &mut Batch) -> bool {
         let known = self.kept.read();
-        // What the node has only been told of may be on its way here, with more behind it.
+        // Compare with the local count: changes learned from the leader may still be replicating.
         let is_older = records::changes(view) < self.own_changes.load(Ordering::Relaxed);
         let Some(rules) = known.rules.as_ref().filter(|_| is_older) else { return false };
         records::push_again(
@@ -224,17 +226,17 @@ impl Acl {
         true
     }
 
-    /// How often the cluster has changed its users, as far as this node knows.
+    /// Returns the users' change count, as known to this node.
     pub fn changes(&self) -> u64 {
         self.kept.read().changes
     }
 
-    /// How well this node knows them.
+    /// Returns how current this node's view of the users is.
     pub fn knows(&self) -> Knows {
         *self.knows.borrow()
     }
 
-    /// Takes note of that.
+    /// Records how current this node's view of the users is.
     pub fn set_knows(&self, knows: Knows) {
         if knows == Knows::Current {
             self.default.set_changes_at_start(self.changes());
@@ -242,16 +244,16 @@ impl Acl {
         self.knows.send_if_modified(|known| std::mem::replace(known, knows) != knows);
     }
 
-    /// Waits until somebody may be let in.
+    /// Waits until the users are loaded and clients can be admitted.
     pub async fn known(&self) {
-        // It fails when there are no users any more, and nobody who waits for them.
+        // Fails only if the sender is dropped, and `self` owns it.
         let _ = self.knows.subscribe().wait_for(|knows| *knows != Knows::Nothing).await;
     }
 
-    /// Takes over the users that lie with the data, which have changed.
+    /// Installs a newly read set of users.
     fn take(&self, found: Users) {
         let mut kept = self.kept.write();
-        // Another thread may have read them later, and been quicker.
+        // Another thread may already have installed a newer set.
         if found.changes >= kept.changes {
             *kept = found;
         }
@@ -267,8 +269,8 @@ pub fn new_id(shared: &Shared) -> u64 {
     if first.is_alone() || has_switched() { entropy::random_u64() } else { 0 }
 }
 
-/// What puts the users of a file in the place of all there are. Where the default user is not among them it is the
-/// usual one. Tenants stay as they are.
+/// Returns the change that replaces all users with those from a file. A missing default user
+/// reverts to the implicit one. Tenants are unaffected.
 pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
     shared.acl.set_configured(&users);
     let (mut stored, mut put) = (shared.acl.kept_rules(), Vec::new());
@@ -290,7 +292,7 @@ pub fn replace_users(shared: &Shared, users: Vec<User>) -> UserChange {
     UserChange { put, remove: stored.into_keys().collect() }
 }
 
-/// Looks whether the cluster has changed its users, and closes the connections that are not allowed any more.
+/// Reloads the users if they changed, and closes connections that are no longer permitted.
 pub fn follow(shared: &Shared) {
     let (known, first) = (shared.acl.changes(), shared.first_replica());
     shared.acl.first.get_or_init(|| Arc::downgrade(first));
@@ -316,13 +318,13 @@ pub fn follow(shared: &Shared) {
     take_over(shared, found);
 }
 
-/// Waits until this node goes by so many changes of the users.
+/// Waits, up to a timeout, until this node enforces change number `changes`.
 pub async fn catch_up(shared: &Shared, changes: u64) {
     let until = clock::now() + KNOWN_WITHIN;
     loop {
         shared.first_replica().stand_by_for_data().await;
         follow(shared);
-        // The next write must not go to a waiting client that may not have it any more.
+        // The next write must not be delivered to a blocked client that has lost permission.
         if shared.acl.changes() >= changes && !is_unsettled(shared) || clock::now() >= until {
             return;
         }
@@ -330,7 +332,8 @@ pub async fn catch_up(shared: &Shared, changes: u64) {
     }
 }
 
-/// Catches up for other nodes on the caller's runtime. The transport's threads have no time for all connections.
+/// Returns the handler for other nodes' catch-up requests. It runs on the caller's runtime, since
+/// scanning all connections is too slow for the transport's threads.
 pub fn follower(shared: &Arc<Shared>) -> UserFollower {
     let (shared, runtime) = (Arc::downgrade(shared), tokio::runtime::Handle::current());
     Arc::new(move |changes| {
@@ -345,7 +348,7 @@ pub fn follower(shared: &Arc<Shared>) -> UserFollower {
     })
 }
 
-/// Goes by these users from here on, and closes the connections that are not allowed any more.
+/// Installs `found` and closes connections that are no longer permitted.
 fn take_over(shared: &Shared, found: Users) {
     let settings = shared.config.get();
     shared.acl.take(found);
@@ -372,7 +375,7 @@ fn take_over(shared: &Shared, found: Users) {
         let is_shown_all =
             client.monitors() && user.check(CommandId::Monitor.spec(), 0, monitor).is_err();
         if was_former || is_shown_all {
-            // The cluster had changed the user before this client came, or it sees what it may not any more.
+            // The client was admitted under stale rules, or has lost permission to MONITOR.
             client.kill();
             continue;
         }
@@ -388,7 +391,7 @@ fn take_over(shared: &Shared, found: Users) {
     }
 }
 
-/// Says so if this node can be reached from other machines and nobody needs a password.
+/// Warns about insecure setups, such as a remotely reachable node without a password.
 pub fn warn_if_open(shared: &Shared) {
     let settings = shared.config.get();
     if settings.names_users()
@@ -425,17 +428,17 @@ pub fn warn_if_open(shared: &Shared) {
     }
 }
 
-/// Whether some clients still wait for what they may not have any more.
+/// Whether any blocked client has yet to recheck its permissions or be closed.
 fn is_unsettled(shared: &Shared) -> bool {
     let clients = shared.clients.all();
     clients.iter().any(|client| client.is_blocked() && (client.is_to_judge() || client.is_killed()))
 }
 
-/// Whether a user may execute a command in a script that this node runs on what `view` shows; `is_tried` has a
-/// denial noted. Returns the user's home.
+/// Checks a command that a script runs against `view`, and returns the user's home. With
+/// `is_tried`, a denial is added to the ACL log.
 ///
 /// # Errors
-/// The reply that tells why not.
+/// The error reply for a denial.
 pub fn permit(
     shared: &Shared,
     view: View<'_>,
@@ -444,7 +447,7 @@ pub fn permit(
     is_tried: bool,
 ) -> Result<Option<u64>, WireError> {
     let settings = shared.config.get();
-    // Who has just been made at another node may be here before the next look at the users.
+    // A user just created on another node may arrive before the next poll.
     let changes = records::changes(view);
     let newer = (changes > shared.acl.changes()).then(|| records::rules(view, name)).flatten();
     let newer = newer.map(|rules| shared.acl.parse(name, &rules));

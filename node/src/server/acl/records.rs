@@ -1,6 +1,5 @@
-//! Users as they lie with the data: strings in the hidden database, `{acl}user:NAME` with the user's rules,
-//! and `{acl}changes`, which counts how often they were changed. A rollback leaves what begins with `{acl}` as it is
-//! ([`USERS`]).
+//! Stored users: strings in the hidden database. `{acl}user:NAME` holds a user's rules, and
+//! `{acl}changes` counts changes. A rollback preserves keys that start with `{acl}` ([`USERS`]).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +19,7 @@ pub(super) const DELETIONS: &[u8] = b"{acl}deletions";
 
 const _: () = assert!(begins(USER) && begins(CHANGES) && begins(DELETIONS));
 
-/// Whether a name begins as those do that a rollback leaves as they are.
+/// Whether a key has the prefix that a rollback preserves.
 const fn begins(name: &[u8]) -> bool {
     let mut at = 0;
     while at < USERS.len() {
@@ -35,10 +34,10 @@ const fn begins(name: &[u8]) -> bool {
 /// The rules of users, by name.
 pub type Rules = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The users that a cluster keeps.
+/// A cluster's stored users.
 #[derive(Clone, Debug)]
 pub struct Users {
-    /// None where they are so many that each is read from the pool when it is needed.
+    /// `None` if there are too many to cache; each is then read from the pool on demand.
     pub(super) rules: Option<Rules>,
     pub(super) changes: u64,
 }
@@ -49,18 +48,18 @@ impl Default for Users {
     }
 }
 
-/// What is to become of users.
+/// A change to the stored users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserChange {
-    /// These are as they are here.
+    /// Users to create or replace.
     pub put: Vec<User>,
-    /// These are gone.
+    /// Names of users to delete.
     pub remove: Vec<Vec<u8>>,
 }
 
-/// How often the users were changed.
+/// Returns the users' change count.
 pub fn changes(view: View<'_>) -> u64 {
-    // Damage is told by whoever scrubs.
+    // The scrubber reports corruption.
     let record = view.get(Db::STAGE, &view.key(CHANGES)).ok().flatten();
     record.and_then(|record| record.value().as_inline().and_then(parse_u64)).unwrap_or(0)
 }
@@ -70,20 +69,20 @@ pub fn rules(view: View<'_>, name: &[u8]) -> Option<Vec<u8>> {
     view.get(Db::STAGE, &view.key(&key(name))).ok()??.value().to_vec().ok()
 }
 
-/// A user of these rules. One that a newer build has made may name commands that this one does not have: it can
-/// do nothing here then.
+/// Parses stored rules. If that fails, for example on a command from a newer build, the user has no
+/// permissions on this node.
 pub(super) fn made(name: &[u8], rules: &[u8]) -> User {
     User::read(name, rules).unwrap_or_else(|_| User::new(name))
 }
 
-/// The users that lie there, all of them in memory.
+/// Reads all stored users.
 pub fn read(view: View<'_>) -> Users {
     let mut rules = Rules::new();
     read_some(view, 0, usize::MAX, &mut rules);
     Users { rules: Some(rules), changes: changes(view) }
 }
 
-/// Adds some `most` of them to `rules`, from a cursor on; returns the cursor to go on from, 0 at the end.
+/// Scans about `most` users into `rules`. Returns the next cursor, or 0 at the end.
 pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) -> u64 {
     let enough = rules.len().saturating_add(most);
     let next = view.scan(Db::STAGE, cursor, &mut |record| {
@@ -95,7 +94,7 @@ pub fn read_some(view: View<'_>, cursor: u64, most: usize, rules: &mut Rules) ->
     next.unwrap_or(0)
 }
 
-/// The homes of a thousand users from a cursor on, as their rules name them, and the cursor to go on from.
+/// Scans about 1000 users and returns their `home=` values and the next cursor.
 pub fn homes(view: View<'_>, cursor: u64) -> (Vec<Vec<u8>>, u64) {
     let mut users = Rules::new();
     let next = read_some(view, cursor, 1000, &mut users);
@@ -119,8 +118,8 @@ fn key(name: &[u8]) -> Vec<u8> {
     [USER, name].concat()
 }
 
-/// Adds the operations that put a user in the place of these rules, or of none. The first reply is nil if others are
-/// there by then; the second counts the changes.
+/// Adds a compare-and-set of a user's rules against `before`. The first reply is nil on a mismatch;
+/// the second is the change count.
 pub fn push_if(batch: &mut Batch, user: &User, before: Option<&[u8]>) {
     let (key, rules) = (key(user.name()), user.encode());
     match before {
@@ -136,7 +135,8 @@ pub(super) fn push_remove_if(batch: &mut Batch, name: &[u8], rules: &[u8]) {
     write(batch, CommandId::Incr, &[CHANGES]);
 }
 
-/// Adds the operations that put all of `users` there again, after older ones came back with a snapshot.
+/// Adds the operations that restore `rules` after a snapshot rollback reverted the users to
+/// `there`.
 pub fn push_again(batch: &mut Batch, (rules, changes): (&Rules, u64), there: &Rules) {
     let gone = there.keys().filter(|name| !rules.contains_key(*name)).cloned();
     let put = rules.iter().map(|(name, rules)| made(name, rules)).collect();
@@ -149,7 +149,7 @@ pub fn push_read(batch: &mut Batch, name: &[u8]) {
     read_record(batch, &key(name));
 }
 
-/// Adds a read of how often the users were changed.
+/// Adds a read of the change count.
 pub fn push_read_changes(batch: &mut Batch) {
     read_record(batch, CHANGES);
 }

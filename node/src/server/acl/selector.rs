@@ -1,4 +1,4 @@
-//! What a selector of a user's allows: commands on keys and channels, together.
+//! ACL selectors: sets of command, key and channel permissions that apply together.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use cairn_protocol::resp::Argv;
 use super::databases::{Databases, Home};
 use super::foreign::is_known_elsewhere;
 
-/// What may be done with the keys that a pattern covers.
+/// A key pattern with its read and write permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyPattern {
     reads: bool,
@@ -21,12 +21,12 @@ struct KeyPattern {
     pattern: Vec<u8>,
 }
 
-/// Why a rule is none.
+/// Why a rule is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadRule {
-    /// It is not written as rules are.
+    /// Malformed rule.
     Syntax,
-    /// It names no command and no category.
+    /// Unknown command or category.
     Unknown,
     /// All keys are allowed already.
     KeysAfterAll,
@@ -36,18 +36,18 @@ pub enum BadRule {
     ArgumentOfSubcommand,
     /// It takes away a password that the user does not have.
     NoSuchPassword,
-    /// It is no hash of a password.
+    /// Malformed password hash.
     Hash,
-    /// It names a database that cannot be.
+    /// The database number is out of range.
     Database,
     /// It names a database that cannot be a home.
     Home,
-    /// It would change whose home a tenant's database is.
+    /// It would reassign a tenant's home.
     Tenant,
 }
 
 impl BadRule {
-    /// Redis's words for it.
+    /// Returns the error text, in Redis's wording.
     pub fn text(self) -> &'static str {
         match self {
             BadRule::Syntax => "Syntax error",
@@ -77,7 +77,7 @@ impl BadRule {
     }
 }
 
-/// Why a command is not allowed. The further a selector got, the more its reason says.
+/// Why a command is denied, ordered from least to most specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The command itself.
@@ -100,25 +100,25 @@ pub struct Selector {
     keys: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Vec<u8>>,
-    /// What is allowed of commands that no rule names, those of later builds among them.
+    /// Whether commands that no rule mentions are allowed, including those of later builds.
     allows_others: bool,
-    /// No rule has taken anything from that since.
+    /// All commands are allowed, without exceptions.
     all_commands: bool,
-    /// By row of the table.
+    /// Indexed by command table row.
     commands: Vec<bool>,
     /// Commands that are allowed with these first arguments alone, by row.
     first_arguments: BTreeMap<usize, Vec<String>>,
-    /// The rules about commands in their order, as far as later ones have not replaced them.
+    /// The command rules in order, without superseded ones.
     rules: Vec<(bool, String)>,
 }
 
 impl Selector {
-    /// One that allows nothing but, where new ones do, all channels.
+    /// Creates a selector that allows nothing except, optionally, all channels.
     pub fn new_where(all_channels: bool) -> Selector {
         Selector { all_channels, commands: vec![false; TABLE.len()], ..Selector::default() }
     }
 
-    /// One that allows everything.
+    /// Creates a selector that allows everything.
     pub fn all() -> Selector {
         let commands = vec![true; TABLE.len()];
         let (all_keys, all_channels) = (true, true);
@@ -143,7 +143,7 @@ impl Selector {
         &self.databases
     }
 
-    /// Takes note of the number of a database's name.
+    /// Records the number that a database name resolved to.
     pub(super) fn learn_number(&mut self, name: &[u8], db: u64) {
         if let Databases::Only(_, names) = &mut self.databases
             && let Some(known) = names.get_mut(name)
@@ -214,7 +214,7 @@ impl Selector {
         self.rules.clear();
     }
 
-    /// `~pattern`, or with what may be done `%R~pattern`.
+    /// Applies `~pattern`, or a form with permissions such as `%R~pattern`.
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), BadRule> {
         let (mut reads, mut writes, mut at) = (false, false, 0);
         if rule[0] == b'%' {
@@ -266,7 +266,7 @@ impl Selector {
         let (command, argument) = name.split_once('|').ok_or(BadRule::Unknown)?;
         let spec = lookup_full(command.as_bytes()).filter(|spec| !spec.is_internal());
         let spec = spec.ok_or(BadRule::Unknown)?;
-        // What may be taken away are commands, not some of their arguments.
+        // First-argument rules can only allow, not deny.
         if !allows {
             return Err(BadRule::Unknown);
         }
@@ -298,7 +298,7 @@ impl Selector {
         }
     }
 
-    /// Keeps a rule in its place behind all others; what it makes void is dropped.
+    /// Appends a rule and drops those it supersedes.
     fn note_rule(&mut self, rule: String, allows: bool) {
         let is_within = |known: &str| {
             known.strip_prefix(rule.as_str()).is_some_and(|rest| rest.starts_with('|'))
@@ -307,10 +307,10 @@ impl Selector {
         self.rules.push((allows, rule));
     }
 
-    /// Whether it allows a command with these arguments in the database `db`, to a user with that home.
+    /// Checks a command in database `db` for a user with the given home.
     ///
     /// # Errors
-    /// What it denies.
+    /// The reason for the denial.
     pub fn check(
         &self,
         home: Option<&Home>,
@@ -323,7 +323,7 @@ impl Selector {
         }
         self.databases.check(home, spec, db, argv)?;
         if !self.all_keys {
-            // Channels of shards are found like keys, and are none.
+            // Shard channels are located like keys but are not keys.
             let mut keys =
                 keys_and_flags(spec, argv).filter(|(_, flags)| !flags.contains(KeyFlags::NOT_KEY));
             let denied = keys.find(|(at, flags)| !self.allows_key(&argv[*at], *flags));
@@ -344,7 +344,7 @@ impl Selector {
         Ok(())
     }
 
-    /// The patterns of the keys that a command may read by it; none if it does not allow the command.
+    /// Returns the readable key patterns, or none if the command is not allowed.
     pub fn readable(&self, spec: &Spec, argv: Argv<'_>) -> impl Iterator<Item = &[u8]> {
         let is_allowed = self.allows_command(spec, argv);
         self.keys
@@ -427,7 +427,7 @@ impl Selector {
         text.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// All of it as rules that make the same selector of an empty one.
+    /// Formats the selector as rules that reproduce it.
     pub fn describe(&self) -> Vec<u8> {
         let mut text = self.keys_text();
         if !text.is_empty() {
@@ -441,7 +441,7 @@ impl Selector {
         if !channels.is_empty() {
             text.push(b' ');
         }
-        // Older builds, and Redis, do not know the word for all of them.
+        // Omit `alldbs`, which older builds and Redis do not know.
         if self.databases != Databases::All {
             text.extend_from_slice(self.databases.describe().as_bytes());
             text.push(b' ');
@@ -451,7 +451,7 @@ impl Selector {
     }
 }
 
-/// A pattern that can stand in a line of rules.
+/// Rejects patterns that contain whitespace or NUL.
 fn checked(pattern: &[u8]) -> Result<&[u8], BadRule> {
     match pattern.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
         true => Err(BadRule::Syntax),
@@ -459,7 +459,7 @@ fn checked(pattern: &[u8]) -> Result<&[u8], BadRule> {
     }
 }
 
-/// Where channels stand among the arguments that a client publishes to or subscribes to.
+/// Returns the positions of a Pub/Sub command's channel arguments.
 fn channels_of(command: CommandId, count: usize) -> std::ops::Range<usize> {
     use CommandId::{PSubscribe, Publish, SPublish, SSubscribe, Subscribe};
     match command {
@@ -475,9 +475,9 @@ pub fn is_search(spec: &Spec) -> bool {
     spec.shards == Shards::All(Merge::Documents)
 }
 
-/// Where a command is about keys that it does not name, so that it needs the right to all keys: SORT with a pattern,
-/// a merge, and commands about an index, which may have any. A search that is sent by itself is judged by the prefixes
-/// of its index instead.
+/// Returns the argument through which a command accesses unnamed keys, which requires access to all
+/// keys: a SORT pattern, a merge or an index. A search sent directly is checked against its index's
+/// prefixes instead.
 fn other_keys(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
     if is_search(spec) || spec.id == CommandId::FtDropIndex {
         return Some(1);
@@ -499,7 +499,7 @@ fn other_keys(spec: &Spec, argv: Argv<'_>) -> Option<usize> {
     (3..argv.len()).find(|at| names(*at))
 }
 
-/// `User ... has no permissions ...`, as clients are told it.
+/// Formats a denial for the client: `User ... has no permissions ...`.
 pub fn denied_text(
     denied: Denied,
     user: &[u8],

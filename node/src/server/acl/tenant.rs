@@ -1,5 +1,5 @@
-//! A tenant: a user whose home has channels, scripts and limits of its own. Every node needs these limits, so they lie
-//! in the user's rules.
+//! A tenant: a user whose home has its own channels, scripts and quotas. Every node needs the
+//! quotas, so they are stored in the user's rules.
 
 use cairn_engine::EvictionPolicy;
 use cairn_protocol::command::{AnsweredBy, Args, Categories, CommandId, Spec};
@@ -9,19 +9,20 @@ use cairn_protocol::{WireError, database};
 
 use crate::ops::config::Notify;
 
-/// The first word of a tenant's rules begins so. No client can write such a rule.
+/// Prefix of a tenant's first rule. Clients cannot set such a rule.
 pub const RULE: &str = "tenant=";
-/// The longest name of a tenant's channel or pattern. A match takes the product of both lengths.
+/// Maximum length of a tenant's channel or pattern. Matching time is the product of both lengths.
 pub const CHANNEL_BYTES_MAX: usize = 1024;
-/// The arguments of a command that the server answers in one piece, on a thread that serves others too.
+/// Argument size limit for server commands, which run uninterrupted on a shared thread.
 const ARGUMENT_BYTES_MAX: usize = 8 << 10;
-/// The same where each of them is held against all commands or parameters, or has a long reply.
+/// The limit for commands that match each argument against all commands or parameters, or produce a
+/// large reply for each.
 const QUESTION_BYTES_MAX: usize = 512;
-/// An argument counts as so many bytes more than it has.
+/// Overhead counted per argument.
 const WORD_BYTES: usize = 4;
-/// The buffers of even the smallest tenant hold a few long requests.
+/// Minimum buffer quota, enough for a few large requests.
 const BUFFER_BYTES_MIN: u64 = 8 << 20;
-/// Limits stay so low that their nanoseconds fit in 64 bits.
+/// Maximum value of a limit, so that it fits in 64 bits as nanoseconds.
 const LIMIT_MAX: u64 = 1_000_000_000;
 
 /// A tenant's family and limits. 0 stands for no limit.
@@ -31,25 +32,25 @@ pub struct Tenant {
     pub db: u64,
     /// Its memory limit, which is also a rule of the family.
     pub memory_bytes: u64,
-    /// The keys that make room under it, likewise.
+    /// Its eviction policy, also a rule of the family.
     pub policy: EvictionPolicy,
-    /// Its connections to each node.
+    /// Maximum connections per node.
     pub connections: u64,
-    /// Its commands a second at each node.
+    /// Maximum commands per second and node.
     pub ops: u64,
-    /// The processor time of these commands, each second.
+    /// CPU time per second for those commands.
     pub cpu_ms: u64,
-    /// The time of one script or write.
+    /// Time limit for one script or write.
     pub time_limit_ms: u64,
     /// Its own `notify-keyspace-events`.
     pub notify: Notify,
 }
 
 impl Tenant {
-    /// The options that a new tenant has before those of its operator.
+    /// The default options of a new tenant.
     pub const DEFAULTS: &str = "MAXMEMORY 64mb POLICY noeviction CONNECTIONS 256 CPU 250 TIMELIMIT 250 KEEP 16 BRANCHES 16";
 
-    /// One without limits.
+    /// Creates a tenant without limits.
     pub fn new(db: u64) -> Tenant {
         let (policy, notify) = (EvictionPolicy::NoEviction, Notify::default());
         Tenant {
@@ -64,10 +65,11 @@ impl Tenant {
         }
     }
 
-    /// Applies options of CAIRN.TENANT. Returns those that are rules of the family, which its shard checks.
+    /// Applies options of CAIRN.TENANT. Returns those that are rules of the family, which its shard
+    /// validates.
     ///
     /// # Errors
-    /// The reply for an option or a value that there is not.
+    /// An option is unknown or its value is invalid.
     pub fn apply<'a>(&mut self, mut args: Args<'a>) -> Result<Vec<&'a [u8]>, WireError> {
         let mut rules = Vec::new();
         while let Ok(option) = args.take() {
@@ -106,7 +108,7 @@ impl Tenant {
         Ok(rules)
     }
 
-    /// The bytes that its connections to one node may hold together.
+    /// Returns the quota for all of the tenant's connection buffers on one node.
     pub fn buffer_bytes_max(&self) -> u64 {
         if self.memory_bytes == 0 { u64::MAX } else { self.memory_bytes.max(BUFFER_BYTES_MIN) }
     }
@@ -120,7 +122,7 @@ impl Tenant {
         )
     }
 
-    /// The tenant of such a rule. A later build may append further fields.
+    /// Parses a tenant rule. A later build may append fields.
     pub(super) fn of_rule(rule: &[u8]) -> Option<Tenant> {
         let mut fields = str::from_utf8(rule).ok()?.strip_prefix(RULE)?.split(',');
         Some(Tenant {
@@ -146,7 +148,8 @@ pub fn is_tenant(rules: &[u8]) -> bool {
     rules.starts_with(RULE.as_bytes())
 }
 
-/// The bytes that a tenant's command may have. None where a shard times it, or where its arguments are only copied.
+/// Returns the argument size limit for a tenant's command. `None` if a shard enforces a time limit
+/// on it, or its arguments are only copied.
 fn argument_bytes_max(spec: &Spec) -> Option<usize> {
     use CommandId as Id;
     match spec.id {
@@ -160,10 +163,10 @@ fn argument_bytes_max(spec: &Spec) -> Option<usize> {
     }
 }
 
-/// Refuses a tenant's command that names a very long channel, or asks the server for very much.
+/// Enforces a tenant's limits on argument size and channel length.
 ///
 /// # Errors
-/// The reply.
+/// A limit is exceeded.
 pub fn check_arguments(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
     if let Some(most) = argument_bytes_max(spec)
         && argv.total_bytes() + argv.len() * WORD_BYTES > most

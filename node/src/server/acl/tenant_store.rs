@@ -25,7 +25,7 @@ use crate::routing::several::{Asker, PATIENCE, PAUSE};
 use crate::server::Shared;
 use crate::shard::batch::Batch;
 
-/// Between two looks for deletions that were interrupted.
+/// Interval between checks for interrupted deletions.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reply when a shard has not answered.
@@ -56,14 +56,14 @@ impl Deletion {
     }
 }
 
-/// The tenants, as their shards' leaders have them. All errors are replies for the client.
+/// Accesses tenants through the shard leaders. All errors are replies for the client.
 pub struct TenantStore<'a> {
     shared: &'a Shared,
     asker: Asker<'a>,
 }
 
 impl<'a> TenantStore<'a> {
-    /// On behalf of `asker`.
+    /// Creates a store that sends requests on behalf of `asker`.
     pub fn new(shared: &'a Shared, asker: Asker<'a>) -> TenantStore<'a> {
         let asker = Asker { proto: Proto::Resp3, takes_stale: false, once: None, ..asker };
         TenantStore { shared, asker }
@@ -90,7 +90,8 @@ impl<'a> TenantStore<'a> {
         self.ask_shard_of(Some(db), fill).await?.first().map(count_in).ok_or(IN_DOUBT)
     }
 
-    /// Changes a tenant's user. Of two changes at once neither is lost: a tenant's own must not undo its suspension.
+    /// Updates a tenant's user by compare-and-set, so that no concurrent change is lost: a tenant's
+    /// own change must not undo its suspension.
     pub async fn change(&self, name: &[u8], change: impl Fn(&mut User)) -> Result<(), WireError> {
         loop {
             let (mut user, before) = self.read_tenant(name).await?;
@@ -118,7 +119,7 @@ impl<'a> TenantStore<'a> {
         self.complete(&deletion).await.map(|()| true)
     }
 
-    /// Takes the steps of a deletion. Any number of nodes may do so at once.
+    /// Carries out a deletion. Idempotent, and safe to run on several nodes at once.
     async fn complete(&self, deletion: &Deletion) -> Result<(), WireError> {
         let Deletion { db, name } = deletion;
         let is_meant = |(user, _): &(User, Vec<u8>)| user.tenant().is_some_and(|it| it.db == *db);
@@ -198,7 +199,7 @@ impl<'a> TenantStore<'a> {
         Ok(!replies.contains(&Value::Null))
     }
 
-    /// Waits until all nodes that answer go by so many changes of the users.
+    /// Waits until all reachable nodes enforce change number `changes`.
     pub async fn announce_users(&self, changes: u64) {
         let shared = self.shared;
         super::catch_up(shared, changes).await;
@@ -207,7 +208,8 @@ impl<'a> TenantStore<'a> {
         }
     }
 
-    /// The replies of the shard that has a family, or else of the first shard.
+    /// Sends a batch to the shard that owns `family`, or else the first shard, and returns the
+    /// replies.
     pub async fn ask_shard_of(
         &self,
         family: Option<u64>,
@@ -255,7 +257,7 @@ pub async fn resume_deletions(shared: Arc<Shared>) {
             let record = view.get(Db::STAGE, &view.key(DELETIONS)).ok().flatten();
             Deletion::all_in(&record.and_then(|it| it.value().to_vec().ok()).unwrap_or_default())
         };
-        // Its own node normally completes a deletion within milliseconds. What fails is tried again.
+        // The initiating node normally finishes within milliseconds. Failures are retried.
         let overdue = recorded.iter().filter(|deletion| earlier.contains(*deletion));
         join_all(overdue.map(|deletion| store.complete(deletion))).await;
         earlier = recorded;

@@ -1,4 +1,4 @@
-//! Rules of users, as redis-server reads, describes and applies them.
+//! Tests that ACL rules are parsed, described and applied as in redis-server.
 
 use cairn_protocol::command::resolve;
 use cairn_protocol::resp::Argv;

@@ -1,4 +1,4 @@
-//! The other nodes, and how this one reaches them.
+//! Cluster options.
 
 use cairn_protocol::slot_map::SHARDS_MAX;
 

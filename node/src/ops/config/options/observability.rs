@@ -1,4 +1,4 @@
-//! Options for logging, and for the records that are kept to be looked at.
+//! Options for logging, notifications and diagnostics.
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::notify::Notify;
@@ -6,10 +6,10 @@ use crate::ops::config::slot_stats::SlotMetrics;
 use crate::ops::config::values::{integer, one_of, text_value};
 use crate::ops::telemetry::LogLevel;
 
-/// Entries that a log of commands may have.
+/// Maximum length of a command log.
 const LOG_ENTRIES_MAX: u64 = 100_000;
 
-/// Parses the threshold from which on a command is kept; -1 keeps nothing.
+/// Parses a command log threshold; -1 disables the log.
 fn threshold(text: &str) -> Result<i64, String> {
     match text_value(text) {
         "-1" => Ok(-1),

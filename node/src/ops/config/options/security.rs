@@ -1,10 +1,10 @@
-//! Options that say who may connect, and what they may do.
+//! Authentication and access control options.
 
 use super::{Change, Group, OptionRow};
 use crate::ops::config::DebugClients;
 use crate::ops::config::values::{integer, one_of, path_or_none, path_text, show_yes_no, yes_no};
 
-/// Whether new users may use all channels, by the rule that says so.
+/// Values of `acl-pubsub-default`, and whether each grants all channels.
 const USERS_HEAR: [(&str, bool); 2] = [("allchannels", true), ("resetchannels", false)];
 
 pub(super) const ROWS: &[OptionRow] = &[

@@ -1,4 +1,4 @@
-//! Where data lie, how much of it there may be, and how durable it is.
+//! Storage options: location, capacity and durability.
 
 use cairn_engine::EvictionPolicy;
 

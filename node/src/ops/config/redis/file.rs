@@ -10,7 +10,7 @@ use super::Directive;
 use crate::ops::config::load::ConfigError;
 use crate::ops::text;
 
-/// Files that include each other end at this depth.
+/// Maximum include depth, which stops include cycles.
 const DEPTH_MAX: usize = 16;
 
 /// Whether the file of `--config` is a redis.conf. Its name does not tell: TOML may be called cairn.conf.
@@ -23,7 +23,7 @@ pub fn is_redis_conf(path: &Path, text: &str) -> bool {
         && lines(text).next().is_some_and(|(_, line)| is_directive(line))
 }
 
-/// The lines that are no comments, with their numbers.
+/// Returns the numbered lines, without blanks and comments.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..)
         .zip(text.lines().map(str::trim))
@@ -49,7 +49,7 @@ pub fn parse(
     })
 }
 
-/// The directive of one line.
+/// Parses one line into a directive.
 pub(super) fn split(source: String, line: &str) -> Result<Directive, ConfigError> {
     let refused =
         |reason: &str| ConfigError::Directive { source: source.clone(), reason: reason.to_owned() };
@@ -85,7 +85,7 @@ pub(super) fn add(
     paths.iter().try_for_each(|path| read(path, depth + 1, out))
 }
 
-/// The files that a path names, in order. Its last part may have wildcards.
+/// Expands wildcards in a path's last component, in sorted order.
 fn matching(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let pattern = path.file_name().unwrap_or_default().as_bytes();
     let Some(dir) = path.parent().filter(|_| pattern.iter().any(|byte| b"*?[".contains(byte)))

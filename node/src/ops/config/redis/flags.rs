@@ -10,14 +10,14 @@ use crate::ops::config::load::ConfigError;
 use crate::ops::config::options::OPTIONS;
 use crate::ops::text;
 
-/// A command line, taken apart.
+/// A command line, split into Cairn's arguments and Redis directives.
 #[derive(Debug, Default)]
 pub struct Line {
     /// The program's name, and the words that are Cairn's own.
     pub own: Vec<OsString>,
     /// The redis.conf before the flags.
     pub file: Option<PathBuf>,
-    /// Those of the file, then those of the flags.
+    /// The file's directives, followed by those from flags.
     pub directives: Vec<Directive>,
 }
 
@@ -31,15 +31,16 @@ fn is_flag(word: &OsString) -> bool {
     word.as_encoded_bytes().starts_with(b"--") || ["-c", "-h", "-V"].iter().any(|flag| word == flag)
 }
 
-/// Redis's `--bind` takes several. No command of Cairn's has such a name.
+/// Recognizes the additional addresses that Redis's `--bind` accepts. None can be mistaken for a
+/// subcommand.
 fn is_address(word: &OsString) -> bool {
     let address = word.to_str().unwrap_or_default().trim_start_matches('-');
     ["*", "::*", "localhost"].contains(&address) || address.parse::<IpAddr>().is_ok()
 }
 
 impl Line {
-    /// A flag that both know is Cairn's, unless the program is called as Redis. Then `-` as the first or last word
-    /// stands for the directives in `input`.
+    /// Splits a command line. A flag known to both is Cairn's, unless the program was invoked under
+    /// Redis's name. In that case `-` as the first or last argument reads directives from `input`.
     pub fn split(
         args: impl IntoIterator<Item = OsString>,
         input: impl Read,

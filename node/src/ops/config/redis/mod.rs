@@ -1,6 +1,7 @@
-//! Options as Redis and Valkey take them: the directives of a redis.conf, and the same as flags.
+//! Redis- and Valkey-style options: redis.conf directives and the equivalent flags.
 //!
-//! [`file`] and [`flags`] read directives. Here each takes effect, is noted as [`needless`], or is refused.
+//! [`file`] and [`flags`] parse directives. This module applies each one, records it as
+//! [`needless`], or rejects it.
 
 pub(super) mod file;
 pub(super) mod flags;
@@ -24,7 +25,7 @@ use super::values::memory_value;
 /// A line of a redis.conf, or a flag with its values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directive {
-    /// Where it stands, for messages.
+    /// Its origin, for error messages.
     pub source: String,
     /// Its name, in lower case.
     pub name: String,
@@ -33,7 +34,7 @@ pub struct Directive {
 }
 
 impl Directive {
-    /// Whether it stands in this file itself, which has an absolute path.
+    /// Whether the directive comes directly from `file`, which must be an absolute path.
     pub fn is_in(&self, file: &Path) -> bool {
         let path =
             self.source.rsplit_once(':').and_then(|(path, _)| std::path::absolute(path).ok());
@@ -44,7 +45,7 @@ impl Directive {
         self.name.starts_with("requirepass") && self.args == [""]
     }
 
-    /// The arguments are left out, since they may hold a password.
+    /// Builds an error. It omits the arguments, which may hold a password.
     fn refused(&self, reason: &str) -> ConfigError {
         ConfigError::Directive {
             source: self.source.clone(),
@@ -53,18 +54,18 @@ impl Directive {
     }
 }
 
-/// The names of directives that have no effect, by the reason.
+/// The names of ignored directives, grouped by reason.
 pub type Needless = BTreeMap<&'static str, BTreeSet<String>>;
 
-/// Directives that add up. Of any other the last one counts.
+/// Directives that accumulate. For all others the last occurrence wins.
 const REPEATED: [&str; 5] =
     ["user", "loadmodule", "rename-command", "client-output-buffer-limit", "save"];
 
-/// Directives without effect that take several words, beside `save`.
+/// Ignored directives that take multiple arguments, apart from `save`.
 const SEVERAL: &str = "loadmodule replicaof slaveof oom-score-adj-values rdma-bind \
                        shutdown-on-sigint shutdown-on-sigterm";
 
-/// Directives that Redis takes with any size. One outside this range counts as its nearer end.
+/// Directives that are unbounded in Redis and clamped to these ranges here.
 const CLAMPED: [(&str, RangeInclusive<u64>); 4] = [
     ("maxmemory", MEMORY_MIN..=u64::MAX),
     ("slowlog-max-len", 0..=100_000),
@@ -72,7 +73,7 @@ const CLAMPED: [(&str, RangeInclusive<u64>); 4] = [
     ("tcp-backlog", 1..=i32::MAX as u64),
 ];
 
-/// Modules whose commands are built in, by a part of their files' names.
+/// Substrings of the file names of modules whose commands are built in.
 const MODULES: [&str; 2] = ["json", "search"];
 
 /// Directives that CONFIG GET does not list, each with the one value that holds here, and advice for any other.
@@ -116,7 +117,7 @@ fn is_known(name: &str) -> bool {
         || UNSUPPORTED.iter().any(|(known, ..)| *known == name)
 }
 
-/// Lays directives over `settings`, except over the options that `is_fixed` names.
+/// Applies directives to `settings`, skipping the options for which `is_fixed` is true.
 pub(super) fn apply(
     settings: &mut Settings,
     directives: &[Directive],
@@ -151,7 +152,8 @@ pub(super) fn apply(
     if let Some(user) = last("user").filter(|_| settings.aclfile.is_some()) {
         return Err(user.refused("there is an aclfile, too: move the users there"));
     }
-    // The image opens the console to its network, which a file that keeps Redis private does not expect.
+    // The container image exposes the console to its network, which a restrictive `bind` does not
+    // intend.
     let is_private = last("bind").is_some() && settings.bind.iter().all(|ip| !ip.is_unspecified());
     if is_private && last("http-bind").is_none() && !is_fixed("http-bind") {
         settings.http_bind = Settings::defaults().http_bind;
@@ -174,7 +176,7 @@ fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Takes `rename-command NAME ""`.
+/// Applies `rename-command NAME ""`.
 fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), String> {
     let [name, new_name] = args else { return Err("it takes a command and \"\"".to_owned()) };
     if !new_name.is_empty() {
@@ -187,7 +189,7 @@ fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), Strin
     Ok(())
 }
 
-/// A directive's value as its option takes it.
+/// Converts a directive's arguments to its option's value.
 fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<String, String> {
     let takes_several =
         row.several || row.value_name.contains(' ') || row.name == "cluster-slot-stats-enabled";
@@ -210,7 +212,7 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
     })
 }
 
-/// Takes a directive that is no option of Cairn's.
+/// Applies a directive that has no corresponding option.
 fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), String> {
     let (name, value) = (directive.name.as_str(), directive.args.join(" "));
     let kept = settings.kept.set(name, &value);
@@ -253,7 +255,8 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     Ok(())
 }
 
-/// Nothing reads the value of a needless directive, so a password or a file that slipped into it would be lost.
+/// An ignored directive's value is never read, so a password or file name that slipped into it
+/// would be silently lost.
 fn has_stray_words(directive: &Directive, value: &str) -> bool {
     let has_too_many = match directive.name.as_str() {
         "save" => value.contains(char::is_alphabetic),

@@ -1,4 +1,5 @@
-//! Directives that a node can do without, whatever their value. One that protects something does not belong here.
+//! Directives that are safe to ignore, whatever their value. A directive that protects something
+//! does not belong here.
 
 use cairn_protocol::glob;
 
