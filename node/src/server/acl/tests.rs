@@ -75,7 +75,7 @@ fn what_is_no_rule_is_told_as_redis_tells_it() {
         ("", "!zz", BadRule::Hash),
         ("allkeys", "~z", BadRule::KeysAfterAll),
         ("allchannels", "&q", BadRule::ChannelsAfterAll),
-        // No command that only a node proposes.
+        // Internal commands cannot be named.
         ("", "+_exec", BadRule::Unknown),
     ];
     for (before, rule, wanted) in rows {
@@ -99,7 +99,7 @@ fn commands_keys_and_channels_are_allowed_together() {
         ("set c1 x", Ok(())),
         ("set c1 x get", Err(Denied::Key(1))),
         ("get c1", Err(Denied::Key(1))),
-        // It tells no data.
+        // STRLEN does not reveal the value.
         ("strlen c1", Ok(())),
         ("copy b1 c1", Ok(())),
         ("copy c1 b1", Err(Denied::Key(1))),

@@ -1,4 +1,4 @@
-//! A user: passwords, and what is allowed.
+//! An ACL user: passwords and permissions.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::metadata::{Metadata, PasswordSource};
 use super::selector::{BadRule, Denied, Selector};
 use super::tenant::Tenant;
 
-/// The user of a client that has not said who it is.
+/// The user of unauthenticated clients.
 pub const DEFAULT: &[u8] = b"default";
 
-/// Whether RESTORE checks what this user's clients send. Here it always does; Redis's rules may say so.
+/// The `sanitize-payload` flag. Accepted for compatibility; RESTORE always validates its payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Sanitize {
     #[default]
@@ -29,29 +29,29 @@ pub struct User {
     name: Vec<u8>,
     identity: u64,
     metadata: Metadata,
-    /// Commands that this node forbids to all users. They are no part of the rules.
+    /// Commands disabled for all users on this node. Not part of the rules.
     disabled: Vec<CommandId>,
     is_on: bool,
-    /// Any password does.
+    /// `nopass`: any password is accepted.
     is_open: bool,
     sanitize: Sanitize,
     /// The database that it sees as database 0.
     home: Option<Home>,
-    /// Its home is this tenant's.
+    /// Set if the user is a tenant.
     tenant: Option<Tenant>,
     /// SHA-256 of each, in hexadecimal digits.
     passwords: Vec<String>,
-    /// The first is the user's own; what one of them allows is allowed.
+    /// The root selector comes first. A command is allowed if any selector allows it.
     selectors: Vec<Selector>,
 }
 
 impl User {
-    /// A new one, who may do nothing.
+    /// Creates a user without permissions.
     pub fn new(name: &[u8]) -> User {
         User::new_where(false, name)
     }
 
-    /// A new one where such may use all channels or none.
+    /// Creates a user without permissions, except for all channels if `hear_all`.
     pub fn new_where(hear_all: bool, name: &[u8]) -> User {
         User {
             name: name.to_vec(),
@@ -68,8 +68,7 @@ impl User {
         }
     }
 
-    /// The default user as long as nobody has changed it: it may do everything, with a password if there
-    /// is one.
+    /// Creates the implicit default user: all permissions, and `password` unless it is empty.
     pub fn usual(password: &str) -> User {
         let passwords = (!password.is_empty()).then(|| hash(password.as_bytes()));
         User {
@@ -82,7 +81,7 @@ impl User {
         }
     }
 
-    /// The user of a line that [`User::encode`] has written.
+    /// Parses the output of [`User::encode`].
     pub fn read(name: &[u8], stored: &[u8]) -> Result<User, BadRule> {
         let (metadata, rules) = Metadata::detach(stored);
         let mut user = User { metadata, ..User::new(name) }.with_id(metadata.id);
@@ -100,30 +99,30 @@ impl User {
         self.metadata.attach(self.describe())
     }
 
-    /// What is stored beside its rules.
+    /// Returns the metadata stored with the rules.
     pub fn metadata(&self) -> Metadata {
         self.metadata
     }
 
-    /// The same with this [id](Metadata::id).
+    /// Sets the [id](Metadata::id).
     #[must_use]
     pub fn with_id(mut self, id: u64) -> User {
         (self.metadata.id, self.identity) = (id, identity(&self.name, id));
         self
     }
 
-    /// Takes note of where its password comes from, and of the change that stores that.
+    /// Records the password's source and the change count at which it is stored.
     pub fn set_password_source(&mut self, source: PasswordSource, change: u64) {
         (self.metadata.source, self.metadata.change) = (source, change);
     }
 
-    /// The same without these commands, whatever its rules say.
+    /// Disables these commands, regardless of the rules.
     #[must_use]
     pub fn without_commands(self, disabled: &[CommandId]) -> User {
         User { disabled: disabled.to_vec(), ..self }
     }
 
-    /// The same with this password alone, or with none.
+    /// Replaces all passwords with `password`, or sets `nopass` if it is empty.
     #[must_use]
     pub fn with_password(mut self, password: &str) -> User {
         self.is_open = password.is_empty();
@@ -139,13 +138,13 @@ impl User {
         user
     }
 
-    /// The tenant that it is.
+    /// Returns the tenant settings, if the user is a tenant.
     #[inline]
     pub fn tenant(&self) -> Option<&Tenant> {
         self.tenant.as_ref()
     }
 
-    /// Makes it that tenant.
+    /// Makes the user a tenant and sets its home.
     pub fn set_tenant(&mut self, tenant: Tenant) {
         let alias = Some(cairn_protocol::database_name::of_tenant(&self.name));
         (self.tenant, self.home) = (Some(tenant), Some(Home { db: tenant.db, name: None, alias }));
@@ -156,7 +155,7 @@ impl User {
         self.home.as_ref()?.by_alias(name)
     }
 
-    /// Gives it a new password, beside so many of its newest ones.
+    /// Adds a password and retains only the `kept` newest existing ones.
     pub fn renew_password(&mut self, password: &str, kept: usize) {
         self.passwords.drain(..self.passwords.len().saturating_sub(kept));
         self.add_password(hash(password.as_bytes()));
@@ -167,13 +166,13 @@ impl User {
         self.is_on
     }
 
-    /// Lets it log in, or not.
+    /// Enables or disables the user.
     pub fn set_on(&mut self, is_on: bool) {
         self.is_on = is_on;
     }
 
-    /// Whether the connections that it had as `earlier` are to be closed: it is another of the same name, or a
-    /// tenant that is suspended or has none of its former tokens.
+    /// Whether connections authenticated as `earlier` must be closed: the user was recreated, or is
+    /// a tenant that is suspended or has none of its former tokens.
     pub fn shuts_out(&self, earlier: &User) -> bool {
         let has_token =
             self.is_open || earlier.passwords.iter().any(|it| self.passwords.contains(it));
@@ -182,7 +181,7 @@ impl User {
                 && (self.home != earlier.home || !self.is_on || !has_token)
     }
 
-    /// Whether some databases are closed to it.
+    /// Whether the user is restricted to certain databases.
     pub fn is_bound(&self) -> bool {
         self.home.is_some() || self.selectors.iter().all(|it| *it.databases() != Databases::All)
     }
@@ -207,7 +206,7 @@ impl User {
         self.identity
     }
 
-    /// Whether any password does, once it is on.
+    /// Whether `nopass` is set.
     pub fn is_nopass(&self) -> bool {
         self.is_open
     }
@@ -217,13 +216,14 @@ impl User {
         self.is_on && self.is_open
     }
 
-    /// Whether they can then use some command on keys. A user who may only PING, for a health check, opens nothing.
+    /// Whether a client can access keys without a password. A user limited to PING for health
+    /// checks does not count.
     pub fn is_open_to_keys(&self) -> bool {
         let is_on_keys = |spec: &&Spec| !spec.keys.is_empty() && !spec.is_internal();
         self.is_open() && TABLE.iter().filter(is_on_keys).any(|spec| self.has_command(spec))
     }
 
-    /// Whether nothing needs to be checked.
+    /// Whether the user has all permissions, so that checks can be skipped.
     pub fn is_all_powerful(&self) -> bool {
         self.home.is_none()
             && self.disabled.is_empty()
@@ -235,12 +235,12 @@ impl User {
         self.home.as_ref().map(|home| home.db)
     }
 
-    /// The name of that database.
+    /// Returns the name of the home database.
     pub fn home_name(&self) -> Option<&[u8]> {
         self.home.as_ref()?.name.as_deref()
     }
 
-    /// Its home as its rules say it.
+    /// Formats the home as in a rule.
     pub fn describe_home(&self) -> Option<String> {
         self.home.as_ref().map(Home::describe)
     }
@@ -251,12 +251,12 @@ impl User {
         self.home_name().zip(self.home()).into_iter().chain(listed)
     }
 
-    /// The number or placeholder of one of these names.
+    /// Returns the number or placeholder for a database name in the rules.
     pub fn number_of(&self, name: &[u8]) -> Option<u64> {
         self.named_databases().find(|(known, _)| *known == name).map(|(_, db)| db)
     }
 
-    /// The same user with the numbers that `find` has for these names.
+    /// Returns the user with its database names resolved by `find`.
     #[must_use]
     pub fn with_numbers(self: &Arc<User>, find: impl Fn(&[u8]) -> Option<u64>) -> Arc<User> {
         let mut user = Arc::clone(self);
@@ -269,7 +269,7 @@ impl User {
         user
     }
 
-    /// The same with the numbers that an earlier user of the connection knew.
+    /// Returns the user with the database numbers that `earlier` had already resolved.
     #[must_use]
     pub fn after(self: &Arc<User>, earlier: &User) -> Arc<User> {
         self.with_numbers(|name| earlier.number_of(name))
@@ -280,15 +280,15 @@ impl User {
         self.selectors.iter().any(|selector| selector.databases().allow(self.home(), db))
     }
 
-    /// Whether a client that gives this password is this user.
+    /// Whether `password` authenticates this user.
     pub fn takes(&self, password: &[u8]) -> bool {
         self.has_password(password) && self.is_on
     }
 
-    /// The same, whether it may log in or not.
+    /// Whether `password` matches, even if the user is disabled.
     pub fn has_password(&self, password: &[u8]) -> bool {
         let given = hash(password);
-        // All are compared whole, so that time tells nothing.
+        // Compare every hash in constant time.
         let same = |known: &String| {
             known.bytes().zip(given.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
         };
@@ -304,7 +304,7 @@ impl User {
         self.apply_where(false, rule)
     }
 
-    /// Applies a rule, as ACL SETUSER takes them, where new users may use all channels or none.
+    /// Applies an ACL SETUSER rule. With `hear_all`, new selectors allow all channels.
     ///
     /// # Errors
     /// [`BadRule`].
@@ -365,10 +365,10 @@ impl User {
         Ok(())
     }
 
-    /// Whether the user may execute a command in a database.
+    /// Checks whether the user may execute a command in a database.
     ///
     /// # Errors
-    /// What is denied, by the selector that went furthest.
+    /// The most specific denial among the selectors.
     pub fn check(&self, spec: &'static Spec, db: u64, argv: Argv<'_>) -> Result<(), Denied> {
         let mut worst = Denied::Command;
         if !self.may_have(spec) {
@@ -414,7 +414,7 @@ impl User {
         self.selectors.iter().any(Selector::has_all_channels)
     }
 
-    /// What ACL GETUSER calls its flags.
+    /// Returns the flags for ACL GETUSER.
     pub fn flags(&self) -> Vec<&'static str> {
         let sanitize = match self.sanitize {
             Sanitize::Unsaid => None,
@@ -432,12 +432,12 @@ impl User {
         &self.passwords
     }
 
-    /// Its own permissions, and after them those of its other selectors.
+    /// Returns the selectors, starting with the root selector.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// The rules that make this user of a new one, as ACL LIST shows them.
+    /// Formats the user as rules, as in ACL LIST.
     pub fn describe(&self) -> Vec<u8> {
         let mut text = self.flags().join(" ").into_bytes();
         if let Some(tenant) = &self.tenant {
@@ -482,16 +482,17 @@ fn checked_hash(text: &[u8]) -> Result<String, BadRule> {
     }
 }
 
-/// The rules of a line; what stands in parentheses is one. None where one is not closed.
+/// Splits a line into rules, keeping each parenthesized selector together. Returns `None` if one is
+/// unclosed.
 pub fn split_rules(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     merge_selectors(words).ok()
 }
 
-/// Puts together what stands in parentheses over several words.
+/// Joins the words of each parenthesized selector.
 ///
 /// # Errors
-/// The word from which on nothing closes them.
+/// The first word of an unclosed selector.
 pub fn merge_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, Vec<u8>> {
     let (mut rules, mut open) = (Vec::new(), None::<(Vec<u8>, Vec<u8>)>);
     for word in words {

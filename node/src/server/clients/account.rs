@@ -1,4 +1,4 @@
-//! A tenant on this node: its connections, what they hold, and what they have used.
+//! A tenant's resource accounting on this node: connections, memory and usage counters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,21 +15,21 @@ use crate::ops::clock;
 use crate::server::acl::tenant::Tenant;
 use crate::server::stop::Stop;
 
-/// The memory of a subscription, or of a key that is watched or waited for, beside its name.
+/// Memory overhead of a subscription, watched key or blocking key, excluding its name.
 pub const KEPT_NAME_BYTES: usize = 400;
-/// A full tenant's connections may still keep this part of [`Tenant::buffer_bytes_max`].
+/// A tenant at its memory limit may still retain [`Tenant::buffer_bytes_max`] divided by this.
 const KEPT_PART: u64 = 8;
-/// A connection that waits looks so often whether its limits have changed.
+/// How often a throttled connection rechecks its limits.
 const LOOK: Duration = Duration::from_millis(100);
-/// For so long a tenant is shown as being at a limit that it has met.
+/// How long a tenant is reported as at a limit after hitting it.
 const AT_LIMIT_MS: u64 = 10_000;
 
-/// A count since the node's start.
+/// A usage counter, cumulative since startup.
 #[derive(Clone, Copy, Debug)]
 pub enum Count {
     /// Commands.
     Operations,
-    /// Their processor time.
+    /// CPU time of commands.
     CpuNs,
     /// Bytes of requests.
     BytesIn,
@@ -37,7 +37,7 @@ pub enum Count {
     BytesOut,
     /// Commands and connections that a limit has refused or closed.
     Refusals,
-    /// The time for which its rates have held the tenant back.
+    /// Time spent throttled by rate limits.
     ThrottledNs,
 }
 
@@ -47,13 +47,13 @@ pub struct Account {
     /// The tenant's name.
     pub name: String,
     pub(super) state: Mutex<State>,
-    /// Connections that have to wait stand in line here.
+    /// FIFO queue of throttled connections.
     line: tokio::sync::Mutex<()>,
-    /// Those with long messages to send stand here.
+    /// FIFO queue of connections with large messages to send.
     senders: tokio::sync::Mutex<()>,
     /// The bytes of its data, as last seen.
     pub data_bytes: AtomicU64,
-    /// The keys of its first databases, as last asked for by a node without a replica of them.
+    /// Key counts of its first databases, as last fetched by a node without a replica of them.
     pub remote_keys: Mutex<Vec<u64>>,
     kept_bytes: AtomicU64,
     client_bytes: AtomicU64,
@@ -67,12 +67,12 @@ pub(super) struct State {
     pub clients: BTreeMap<u64, Arc<Client>>,
     pace: Pace,
     counts: [u64; Count::ThrottledNs as usize + 1],
-    /// The limit that it has met last, and when.
+    /// The limit hit most recently, and when.
     met: Option<(&'static str, u64)>,
 }
 
 impl Account {
-    /// That of a tenant which has done nothing yet.
+    /// Creates an account with no usage.
     pub fn new(name: &[u8], limits: Tenant) -> Account {
         let (clients, pace, counts) = Default::default();
         let (line, data_bytes, remote_keys, kept_bytes, client_bytes, cursor_bytes) =
@@ -98,22 +98,22 @@ impl Account {
         self.state.lock().limits
     }
 
-    /// Its connections, by rising number.
+    /// Returns the connections, ordered by client id.
     pub fn clients(&self) -> Vec<Arc<Client>> {
         self.state.lock().clients.values().cloned().collect()
     }
 
-    /// How many those are.
+    /// Returns the number of connections.
     pub fn connections(&self) -> u64 {
         self.state.lock().clients.len() as u64
     }
 
-    /// One of its counts.
+    /// Returns a counter's value.
     pub fn get(&self, count: Count) -> u64 {
         self.state.lock().counts[count as usize]
     }
 
-    /// Raises one of them.
+    /// Adds to a counter.
     pub fn add(&self, count: Count, amount: u64) {
         self.state.lock().counts[count as usize] += amount;
     }
@@ -123,7 +123,7 @@ impl Account {
         self.client_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed) + self.holdings.bytes()
     }
 
-    /// The same with its data.
+    /// Returns the buffer bytes plus the data bytes.
     pub fn held_bytes(&self) -> u64 {
         self.buffer_bytes() + self.data_bytes.load(Relaxed)
     }
@@ -139,14 +139,15 @@ impl Account {
         state.met = Some((limit, clock::wall_ms()));
     }
 
-    /// The limit that it has met in the last seconds.
+    /// Returns the limit hit in the last few seconds, if any.
     pub fn at_limit(&self) -> Option<&'static str> {
         let (limit, met_ms) = self.state.lock().met?;
         (clock::wall_ms().abs_diff(met_ms) < AT_LIMIT_MS).then_some(limit)
     }
 
-    /// Lets commands begin, unless the tenant or others of its connections have to wait. Their `expected_ns` count at
-    /// once, or all connections would begin long commands before the first has ended.
+    /// Admits commands unless the tenant is throttled or has connections queued. `expected_ns` is
+    /// charged up front; otherwise every connection could start a slow command before the first one
+    /// ends.
     pub fn try_begin(&self, ops: u64, expected_ns: u64) -> bool {
         self.line.try_lock().is_ok_and(|_first| self.begin_or_wait(ops, expected_ns).is_none())
     }
@@ -161,12 +162,12 @@ impl Account {
         wait
     }
 
-    /// Waits until they may begin. A node that stops holds nobody back.
+    /// Waits until the commands are admitted. Throttling stops during shutdown.
     pub async fn begin(&self, ops: u64, expected_ns: u64, stop: &Stop) {
         let _first = self.line.lock().await;
         while let Some(wait) = self.begin_or_wait(ops, expected_ns).filter(|_| !stop.has_begun()) {
             if wait.is_zero() {
-                // The runtime looks at all sockets before this task goes on.
+                // The runtime polls all sockets before resuming this task.
                 tokio::task::yield_now().await;
             } else {
                 let start = clock::now();
@@ -177,23 +178,24 @@ impl Account {
         }
     }
 
-    /// Lets all other clients go first, for each of its connections anew: one message may be for hundreds.
+    /// Yields to other clients once per connection, since one message may fan out to hundreds.
     pub async fn await_turn_to_send(&self) {
         let _first = self.senders.lock().await;
         tokio::task::yield_now().await;
     }
 
-    /// Charges the time of commands, of which `expected_ns` counted before.
+    /// Charges the actual CPU time, less the `expected_ns` already charged.
     pub fn charge(&self, spent_ns: u64, expected_ns: u64) {
         let mut state = self.state.lock();
         state.pace.take(0, spent_ns as i64 - expected_ns as i64);
         state.counts[Count::CpuNs as usize] += spent_ns;
     }
 
-    /// Refuses so many more bytes of subscriptions, transactions and the like, if they do not fit beside the data.
+    /// Checks that `bytes` more of session state (subscriptions, transactions and so on) fit in the
+    /// quota.
     ///
     /// # Errors
-    /// The reply.
+    /// An OOM reply.
     pub fn check_room(&self, bytes: u64) -> Result<(), WireError> {
         let limits = self.limits();
         let left_bytes = limits.memory_bytes.saturating_sub(self.data_bytes.load(Relaxed));
@@ -208,8 +210,8 @@ impl Account {
         )))
     }
 
-    /// Counts anew what a connection holds, and closes the largest ones if all together hold too much. Only the
-    /// connection's own task calls this.
+    /// Updates a connection's memory usage, and closes the largest connections if the quota is
+    /// exceeded. Only the connection's own task calls this.
     pub fn recount(&self, client: &Client) {
         let grown = self.put_counted(client, client.kept_bytes(), client.memory_bytes());
         if grown && self.client_bytes.load(Relaxed) > self.limits().buffer_bytes_max() {
@@ -231,7 +233,7 @@ impl Account {
         put(&client.counted_bytes, &self.client_bytes, all_bytes)
     }
 
-    /// Closes its largest connections until the rest hold no more than they may.
+    /// Closes the largest connections until the rest are within the quota.
     pub fn keep_limit(&self) {
         for _ in 0..close_largest(self.clients(), self.limits().buffer_bytes_max(), |_| false) {
             self.refuse("memory");
@@ -249,7 +251,7 @@ impl Account {
     }
 }
 
-/// The bytes of a cursor in an account.
+/// A cursor's charge against an account, released on drop.
 #[derive(Debug)]
 pub struct HeldCursor(Arc<Account>, u64);
 

@@ -14,9 +14,9 @@ use super::account::{Account, Count};
 use super::registry::Client;
 use crate::server::acl::tenant::Tenant;
 
-/// Tenants leave this part of `maxclients` to all other users.
+/// `maxclients` divided by this is reserved for users other than tenants.
 const RESERVED_PART: u64 = 10;
-/// Reports name so many tenants for each way to be large.
+/// Number of top tenants reported per criterion.
 const LARGEST: usize = 10;
 
 /// All accounts, by the numbers of their tenants' families.
@@ -29,14 +29,14 @@ pub struct Accounts {
 #[derive(Debug, Default)]
 struct State {
     all: BTreeMap<u64, Arc<Account>>,
-    /// Those with connections, and those that have lost their last one since [`Accounts::tidy`].
+    /// Accounts that have had connections since the last [`Accounts::tidy`].
     active: BTreeMap<u64, Arc<Account>>,
     connections: u64,
-    /// The number from which [`Accounts::next_some`] goes on.
+    /// The cursor of [`Accounts::next_some`].
     next: u64,
 }
 
-/// A connection's place among those of its tenant, until this is dropped.
+/// A slot in a tenant's connection quota, released on drop.
 #[derive(Debug)]
 pub struct Seat {
     /// The tenant's account.
@@ -59,15 +59,15 @@ impl Accounts {
         self.state.read().all.get(&tenant).cloned()
     }
 
-    /// The same, or an empty one that the node does not keep.
+    /// Returns a tenant's account, or a temporary empty one.
     pub fn get_or_empty(&self, tenant: &Tenant) -> Arc<Account> {
         self.get(tenant.db).unwrap_or_else(|| Arc::new(Account::new(b"", *tenant)))
     }
 
-    /// Makes a connection one of a tenant's.
+    /// Admits a connection for a tenant.
     ///
     /// # Errors
-    /// The reply, if that tenant or all together have as many as they may.
+    /// The connection limit of this tenant, or of all tenants, is reached.
     pub fn admit(
         self: &Arc<Self>,
         (name, tenant): (&[u8], &Tenant),
@@ -94,7 +94,7 @@ impl Accounts {
         Err(WireError::Custom(format!("ERR max number of clients reached: {why}")))
     }
 
-    /// Has a tenant's account go by these limits.
+    /// Updates the limits of a tenant's account.
     pub fn follow(&self, tenant: &Tenant) {
         if let Some(account) = self.state.read().all.get(&tenant.db) {
             account.state.lock().limits = *tenant;
@@ -102,7 +102,7 @@ impl Accounts {
         }
     }
 
-    /// The events of keys that some connected tenant wants published.
+    /// Returns the keyspace events that any connected tenant has enabled.
     pub fn events(&self) -> EventClasses {
         EventClasses::from_bits(self.events.load(Relaxed))
     }
@@ -112,7 +112,7 @@ impl Accounts {
         self.state.read().active.values().cloned().collect()
     }
 
-    /// Has those without connections be active no more.
+    /// Removes accounts without connections from the active set.
     pub fn tidy(&self) {
         let mut state = self.state.write();
         state.active.retain(|_, account| account.connections() > 0);
@@ -121,7 +121,7 @@ impl Accounts {
         self.events.store(events, Relaxed);
     }
 
-    /// The next accounts of an endless walk through all of them.
+    /// Returns up to `count` accounts, in round-robin order.
     pub fn next_some(&self, count: usize) -> Vec<Arc<Account>> {
         let state = &mut *self.state.write();
         let mut rest = state.all.range(state.next..);
@@ -135,7 +135,7 @@ impl Accounts {
         self.state.write().all.remove(&tenant);
     }
 
-    /// The tenants that have taken most time, those that hold most, and some that are at a limit.
+    /// Returns the top tenants by CPU time, by memory and, among those at a limit, by rejections.
     pub fn largest(&self) -> Vec<Arc<Account>> {
         let all: Vec<_> = self.state.read().all.values().cloned().collect();
         let sizes: [fn(&Account) -> u64; 3] = [

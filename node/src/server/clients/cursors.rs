@@ -1,4 +1,4 @@
-//! Cursors of FT.AGGREGATE: finished rows, which wait at the node that was asked until their client has taken them.
+//! FT.AGGREGATE cursors: result rows buffered on the queried node until the client reads them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use parking_lot::Mutex;
 use super::account::{Account, HeldCursor, KEPT_NAME_BYTES};
 use crate::ops::entropy;
 
-/// Bytes of rows that all cursors of a node may keep, beside those of tenants.
+/// Memory limit for all cursors of a node, excluding those of tenants.
 const BYTES_MAX: u64 = 1 << 30;
-/// The low bits of an id are random; those above tell its node. All of it fits a double, as JavaScript needs.
+/// The low bits of an id are random, and the high bits identify its node. The id fits in a double,
+/// for JavaScript clients.
 const RANDOM_BITS: u32 = 42;
 const NODE_MARKS: u64 = 2039;
 
-/// The user and the index that a cursor was made for. Nobody else finds it.
+/// The user and index that own a cursor. It is invisible to all others.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The user's name.
@@ -35,7 +36,7 @@ pub struct Cursor {
     pages: Pages,
     owner: Owner,
     bytes: u64,
-    /// Its part of its tenant's memory.
+    /// The charge against the tenant's quota.
     held: Option<HeldCursor>,
     used: Instant,
 }
@@ -124,7 +125,7 @@ impl Cursors {
         }
     }
 
-    /// Drops the cursors that nobody has read for their MAXIDLE.
+    /// Drops cursors that have been idle for longer than their MAXIDLE.
     pub fn drop_idle(&self, now: Instant) {
         // The rows are freed after the lock is released.
         let idle: Vec<_> = self.0.lock().extract_if(.., |_, cursor| cursor.is_idle(now)).collect();

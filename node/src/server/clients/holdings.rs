@@ -1,5 +1,5 @@
-//! A tenant's drafts of artifacts and its ids of CAIRN.ONCE. No shard knows whose they are, so each node bounds those
-//! that came through it.
+//! Quotas for a tenant's artifact drafts and CAIRN.ONCE ids. Shards do not know their owner, so
+//! each node limits those that pass through it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use super::account::Account;
 use crate::ops::clock;
 
-/// A receipt in the pool, and each of its steps with a tiny reply.
+/// Approximate pool size of a dedup record, and of each step with a tiny reply.
 const RECEIPT_BYTES: u64 = 64;
 const STEP_BYTES: u64 = 32;
-/// A shard keeps a receipt for so long after its time.
+/// How long a shard retains a dedup record after its timestamp.
 const KEPT_MS: u64 = 2 * WINDOW_US / 1000;
 const SWEEP_EVERY_MS: u64 = 1000;
 
-/// Those of one tenant.
+/// One tenant's drafts and ids.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     draft_bytes: AtomicU64,
@@ -37,7 +37,7 @@ struct Ids {
 }
 
 impl Ids {
-    /// Forgets those whose receipts are gone, unless that was done a moment ago.
+    /// Drops ids whose dedup records have expired. Rate-limited.
     fn sweep(&mut self, now_ms: u64) {
         if now_ms.abs_diff(self.swept_ms) > SWEEP_EVERY_MS {
             self.known.retain(|_, (_, used_ms)| now_ms.abs_diff(*used_ms) < KEPT_MS);
@@ -57,7 +57,7 @@ impl Holdings {
     }
 }
 
-/// The bytes of a draft in an account.
+/// A draft's charge against an account, released on drop.
 #[derive(Debug)]
 pub struct HeldDraft(Arc<Account>, u64);
 
@@ -68,10 +68,10 @@ impl Drop for HeldDraft {
 }
 
 impl Account {
-    /// Counts a draft until the result is dropped. All drafts together may have `room_bytes`.
+    /// Charges a draft until the result is dropped. `room_bytes` is the quota for all drafts.
     ///
     /// # Errors
-    /// The reply.
+    /// The quota would be exceeded.
     pub fn hold_draft(
         self: &Arc<Self>,
         bytes: u64,
@@ -88,10 +88,11 @@ impl Account {
         )))
     }
 
-    /// Counts the receipt of a step. A known id has twice the room, so that a pipeline is hardly ever refused in part.
+    /// Charges the dedup record of a step. A known id gets twice the quota, so that a pipeline is
+    /// rarely rejected partway.
     ///
     /// # Errors
-    /// The reply.
+    /// The quota would be exceeded.
     pub fn hold_receipt(&self, id: u64, step: u32, limit_bytes: u64) -> Result<(), WireError> {
         let (room_bytes, now_ms) = (tenant_receipt_bytes(limit_bytes), clock::wall_ms());
         let ids = &mut *self.holdings.ids.lock();

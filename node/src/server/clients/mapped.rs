@@ -15,11 +15,11 @@ use cairn_store::{Value, ValueId};
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
-/// A file without readers waits this long for the next one.
+/// How long a file without readers stays cached.
 const KEPT: Duration = Duration::from_secs(3);
-/// Memory comes in pages.
+/// Usage is rounded up to whole pages.
 const PAGE_BYTES: u64 = 4096;
-/// Bytes that are gathered for one write: a value lies in pieces of 16 KiB.
+/// Write buffer size; values are stored in 16 KiB chunks.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// The value that a file holds.
@@ -27,7 +27,8 @@ const WRITE_BYTES: usize = 256 << 10;
 pub(crate) enum Source {
     /// A value in the pool of this uuid.
     Pool([u8; 16], ValueId),
-    /// A value that another node has sent. Nobody here knows when it changes, so the next reader gets a new file.
+    /// A value fetched from another node. Changes are not visible here, so each reader gets a new
+    /// file.
     Fetched(u64),
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct MappedValue {
 }
 
 impl MappedValue {
-    /// Whether the value was copied, or that has failed.
+    /// Whether the copy has finished, successfully or not.
     pub(crate) fn is_filled(&self) -> bool {
         self.file.get().is_some()
     }
@@ -82,14 +83,14 @@ fn sealed(value: Value<'_>) -> io::Result<File> {
     Ok(file)
 }
 
-/// The room that the node has for mapped values.
+/// Capacity or usage of mapped values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Room {
     pub(crate) bytes: u64,
     pub(crate) files: u64,
 }
 
-/// The bound that one more file would pass.
+/// The limit that one more file would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Short {
     Bytes,
@@ -104,7 +105,7 @@ struct Files {
 }
 
 impl Files {
-    /// Drops the files that have had no readers for so long.
+    /// Drops files that have had no readers for `kept`.
     fn drop_unread(&mut self, now: Instant, kept: Duration) {
         self.all.retain(|_, (value, used)| {
             // A connection that holds it is about to open it.
@@ -132,7 +133,7 @@ impl Mapped {
         Some(Arc::clone(value)).filter(|value| matches!(value.file.get(), Some(Ok(_))))
     }
 
-    /// The same, or room for a new one. Files without readers give way to it.
+    /// Returns a value's file or reserves a new one, evicting files without readers if necessary.
     pub(crate) fn reserve(
         &self,
         (source, len_bytes): (Source, u64),

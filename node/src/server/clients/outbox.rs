@@ -1,10 +1,9 @@
-//! Messages that a client is sent without having asked just now: of its subscriptions, and of keys that it
-//! is to forget.
+//! A client's queue of push messages: Pub/Sub messages and invalidations.
 //!
-//! Whoever has something to tell puts it here and has the connection's task woken, which sends all there is
-//! between two batches of replies. Nobody waits for a slow client: once more waits for it than its class may
-//! have, it is closed. A message is encoded once for each protocol. A long one is shared by all who get it;
-//! short ones are copied, one behind the other, which costs less than counting who still has them.
+//! A producer enqueues a message and wakes the connection's task, which drains the queue between
+//! two batches of replies. Producers never wait: a client that exceeds its output buffer limit is
+//! closed. A message is encoded once per protocol. Large messages are shared among recipients;
+//! small ones are copied contiguously, which is cheaper than reference counting.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 
 /// Up to this length a message is copied to each client that gets it.
 const SHORT_BYTES: usize = 1 << 10;
-/// Room for short messages that is made at once, and how much of them lies together at most.
+/// Initial capacity and maximum size of a chunk of small messages.
 const ROOM_BYTES: usize = 2 << 10;
 const TOGETHER_BYTES: usize = 32 << 10;
 
@@ -32,17 +31,17 @@ enum Encoded {
     Long(Bytes),
 }
 
-/// Bytes that wait for a client: a long message, or short ones.
+/// A chunk of queued output: one large message or several small ones.
 #[derive(Debug)]
 pub enum Piece {
-    /// Short messages, one behind the other.
+    /// Concatenated small messages.
     Copied(BytesMut),
-    /// One that others get too.
+    /// A large message, shared with other recipients.
     Shared(Bytes),
 }
 
 impl Piece {
-    /// What is left to be sent of it.
+    /// Returns the unsent bytes.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Piece::Copied(bytes) => bytes,
@@ -50,7 +49,7 @@ impl Piece {
         }
     }
 
-    /// Takes the first bytes away, which have been sent.
+    /// Discards the first `sent` bytes.
     pub fn advance(&mut self, sent: usize) {
         match self {
             Piece::Copied(bytes) => bytes.advance(sent),
@@ -60,7 +59,7 @@ impl Piece {
 }
 
 impl<'a> Message<'a> {
-    /// What `encode` writes, which is asked once for each protocol at most.
+    /// Creates a message. `encode` is called at most once per protocol.
     pub fn new(encode: &'a dyn Fn(&mut Writer<'_>)) -> Message<'a> {
         Message { encode, resp2: None, resp3: None }
     }
@@ -89,7 +88,6 @@ impl Encoded {
         }
     }
 
-    /// Puts it behind `messages`.
     fn append_to(&self, messages: &mut VecDeque<Piece>) {
         match (self, messages.back_mut()) {
             (Encoded::Long(bytes), _) => messages.push_back(Piece::Shared(bytes.clone())),
@@ -110,7 +108,7 @@ impl Encoded {
 /// Messages that wait to be sent to one client.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// Bytes that wait, those included that are being sent: the connection looks here before it reads.
+    /// Queued bytes, including those being sent. The connection checks this before reading.
     waiting_bytes: AtomicU64,
     state: Mutex<State>,
 }
@@ -118,9 +116,9 @@ pub struct Outbox {
 #[derive(Debug)]
 struct State {
     messages: VecDeque<Piece>,
-    /// Those that come are in this.
+    /// The protocol for new messages.
     proto: Proto,
-    /// The client had too many to take: it gets no more.
+    /// The queue overflowed and accepts no more messages.
     is_closed: bool,
 }
 
@@ -130,26 +128,26 @@ impl Default for State {
     }
 }
 
-/// Once so much waits the connection begins to send, though more is about to be said.
+/// High-water mark at which the connection is woken without waiting for the producer to finish.
 const PROMPT_BYTES: u64 = 64 << 10;
 
-/// What became of a message.
+/// The outcome of enqueuing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// It is the only one: the connection's task is to be woken.
+    /// The queue was empty; the caller must wake the connection.
     First,
-    /// It waits behind others, which the task is sending or about to send.
+    /// Queued behind others that the connection is sending or about to send.
     Behind,
-    /// The same, and they are so many that the task is to be woken at once.
+    /// The high-water mark was crossed; the caller must wake the connection immediately.
     Prompt,
-    /// It was one too many: the client is to be closed.
+    /// The limit was exceeded; the caller must close the client.
     TooMuch,
     /// The client is being closed.
     Closed,
 }
 
 impl Outbox {
-    /// Adds a message. More than `most` bytes may not wait; 0 is no limit.
+    /// Enqueues a message. `most` limits the queued bytes; 0 means unlimited.
     pub fn put(&self, message: &mut Message<'_>, most: u64) -> Put {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -158,7 +156,7 @@ impl Outbox {
         let message = message.in_proto(state.proto);
         let bytes = message.len() as u64;
         if bytes == 0 {
-            // There is no word for it in this protocol.
+            // The message has no representation in this protocol.
             return Put::Behind;
         }
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Release);
@@ -187,29 +185,29 @@ impl Outbox {
         self.waiting_bytes() > 0
     }
 
-    /// All messages there are, to be sent now; whoever takes them says when they are sent.
+    /// Takes all queued messages. The caller must report progress with `note_sent`.
     pub fn take(&self) -> VecDeque<Piece> {
         std::mem::take(&mut self.state.lock().messages)
     }
 
-    /// Takes note that so many bytes have been sent.
+    /// Records that `bytes` were sent.
     pub fn note_sent(&self, bytes: usize) {
         self.waiting_bytes.fetch_sub(bytes as u64, Ordering::Release);
     }
 
-    /// Whether the client had too many to take.
+    /// Whether the output buffer limit was exceeded.
     pub fn has_overflowed(&self) -> bool {
         self.state.lock().is_closed
     }
 
-    /// Moves all messages there are to `out`: they come before what is written there next.
+    /// Appends all queued messages to `out`.
     pub fn move_to(&self, out: &mut Vec<u8>) {
         if self.has_some() {
             self.move_pieces(self.take(), out);
         }
     }
 
-    /// Has messages encoded in another protocol from now on; those in the old one go to `out`.
+    /// Switches the protocol, moving messages already encoded in the old one to `out`.
     pub fn set_proto(&self, proto: Proto, out: &mut Vec<u8>) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.proto, proto) != proto {

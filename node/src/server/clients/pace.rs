@@ -1,20 +1,20 @@
-//! How long a tenant's next commands wait. Reads no clock.
+//! Rate limiting of a tenant's commands and CPU time. Reads no clock.
 
 use std::time::{Duration, Instant};
 
 use crate::server::acl::tenant::Tenant;
 
-/// After so much work a tenant lets all other clients of the thread go first.
+/// A tenant's time slice, after which it yields to the thread's other clients.
 pub const TURN_NS: i64 = 300_000;
 
-/// A token bucket that holds one second's worth, counted as what has been taken out.
+/// A token bucket with a one-second burst, stored as the tokens consumed.
 #[derive(Debug, Default)]
 struct Bucket {
     taken: f64,
 }
 
 impl Bucket {
-    /// Refills it, and returns the seconds until it has something again.
+    /// Refills the bucket and returns the seconds until tokens are available.
     fn wait(&mut self, passed: Duration, per_second: f64) -> f64 {
         if per_second == 0.0 {
             self.taken = 0.0;
@@ -25,7 +25,7 @@ impl Bucket {
     }
 }
 
-/// A tenant's use of its rates.
+/// A tenant's rate limiter.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     refilled: Option<Instant>,
@@ -35,7 +35,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Takes commands and processor time. A negative time gives back what was expected and not needed.
+    /// Consumes tokens. A negative time refunds an overestimate.
     pub fn take(&mut self, ops: u64, cpu_ns: i64) {
         self.ops.taken += ops as f64;
         self.cpu_ns.taken += cpu_ns as f64;
@@ -52,7 +52,7 @@ impl Pace {
         (seconds > 0.0 || self.turn_ns > TURN_NS).then(|| Duration::from_secs_f64(seconds))
     }
 
-    /// The others have had their turn.
+    /// Starts a new time slice after yielding.
     pub fn end_turn(&mut self) {
         self.turn_ns = 0;
     }

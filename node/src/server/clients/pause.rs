@@ -1,4 +1,4 @@
-//! CLIENT PAUSE: what clients ask of this node waits until a time has come.
+//! CLIENT PAUSE: suspends this node's commands until a deadline.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use tokio::time::timeout;
 
 use crate::ops::clock;
 
-/// Whether clients are to wait, and until when.
+/// The pause state.
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// Looked at before each batch of commands.
+    /// Checked before each batch of commands.
     is_on: AtomicBool,
     until: Mutex<Option<Until>>,
-    /// Rings when it has ended early.
+    /// Notified when the pause ends early.
     over: Notify,
 }
 
@@ -27,31 +27,31 @@ struct Until {
 }
 
 impl Pause {
-    /// Has clients wait for so long. One that is under way is only made longer or stricter, as in Redis.
+    /// Pauses clients for `length`. An active pause can only get longer or stricter, as in Redis.
     pub fn begin(&self, now: Instant, length: Duration, all: bool) {
         let mut until = self.until.lock();
         let before = until.filter(|before| before.at > now);
-        // Who asks for ever gets centuries.
+        // On overflow, pause for over a century.
         let at = now.checked_add(length).unwrap_or_else(|| now + Duration::from_secs(1 << 32));
         let at = before.map_or(at, |before| before.at.max(at));
         *until = Some(Until { at, all: all || before.is_some_and(|before| before.all) });
         self.is_on.store(true, Ordering::Release);
     }
 
-    /// Has them go on.
+    /// Ends the pause.
     pub fn end(&self) {
         *self.until.lock() = None;
         self.is_on.store(false, Ordering::Release);
         self.over.notify_waiters();
     }
 
-    /// Whether there may be one.
+    /// Whether a pause may be active.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// For how long a command has to wait still, which may write or not; None: it need not.
+    /// Returns the remaining pause for a read or write command; `None` if it is not paused.
     fn left(&self, writes: bool) -> Option<Duration> {
         let mut until = self.until.lock();
         let left =
@@ -64,7 +64,7 @@ impl Pause {
         (until.is_some_and(|until| until.all) || writes).then_some(left)
     }
 
-    /// Whether a command has to wait, which may write or not.
+    /// Whether the pause applies to a read or write command.
     pub fn concerns(&self, writes: bool) -> bool {
         self.is_on() && self.left(writes).is_some()
     }
@@ -72,7 +72,7 @@ impl Pause {
     /// Waits as long as a command has to.
     pub async fn wait(&self, writes: bool) {
         loop {
-            // Before the look, or an end in between would be missed.
+            // Register before checking, or a wakeup could be lost.
             let over = self.over.notified();
             let Some(left) = self.left(writes) else { return };
             let _ = timeout(left, over).await;

@@ -1,4 +1,4 @@
-//! What a client has queued since MULTI, and what it watches. No IO.
+//! A client's MULTI queue and watched keys. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use cairn_protocol::resp::Argv;
 
 use crate::shard::batch::{Guard, encode_as};
 
-/// Reads of a transaction that run under one hold of the shard's lock; more have a root of their
-/// own.
+/// A read-only transaction up to this length runs under the shard's lock; a longer one uses a
+/// pinned root.
 const READS_AT_ONCE: usize = 64;
 
 /// The commands between MULTI and EXEC, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     commands: Vec<&'static Spec>,
-    /// Those for the engine, as operations.
+    /// Engine commands, encoded as operations.
     ops: Vec<u8>,
-    /// Those that the server answers, in the same form.
+    /// Server commands, in the same encoding.
     server: Vec<u8>,
     /// The database of the next command: a SELECT that is queued will have been executed by then.
     db: u64,
     failed: bool,
-    /// Commands that would wait elsewhere, by their place: what becomes of the reply to what is tried for
-    /// them, or what was wrong with them.
+    /// Blocking commands by position: the reply shape for their non-blocking form, or their parse
+    /// error.
     attempts: BTreeMap<usize, Result<Shape, WireError>>,
 }
 
 impl Queue {
-    /// An empty one, of a client that uses database `db`.
+    /// Creates an empty queue for a client in database `db`.
     pub fn new(db: u64) -> Queue {
         Queue { db, ..Queue::default() }
     }
@@ -44,10 +44,10 @@ impl Queue {
         self.server.len()
     }
 
-    /// Queues a command for the database `db`. `user` sent it, if that is one who may not do everything.
+    /// Queues a command for database `db`. `user` is the sender, if it has restricted permissions.
     ///
     /// # Errors
-    /// When it may not stand in a transaction; EXEC will then execute nothing.
+    /// The command is not allowed in a transaction; EXEC will then abort.
     pub fn push(
         &mut self,
         spec: &'static Spec,
@@ -75,12 +75,12 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes note of the database that a queued SELECT will choose.
+    /// Records the database that a queued SELECT will choose.
     pub fn select(&mut self, db: u64) {
         self.db = db;
     }
 
-    /// Takes note of a command that was refused: EXEC will execute nothing.
+    /// Records that a command was rejected, so that EXEC aborts.
     pub fn fail(&mut self) {
         self.failed = true;
     }
@@ -115,7 +115,7 @@ impl Queue {
         &self.commands
     }
 
-    /// Those that the engine answers.
+    /// Returns the commands that the engine executes.
     pub fn engine_commands(&self) -> impl Iterator<Item = &'static Spec> {
         let is_wrong = |at: usize| self.attempts.get(&at).is_some_and(Result::is_err);
         let of_engine = self
@@ -126,22 +126,22 @@ impl Queue {
         of_engine.map(|(_, spec)| *spec)
     }
 
-    /// What becomes of the reply to the command at that place, if it would wait elsewhere.
+    /// Returns the reply shape of the command at `at`, if it is a blocking command.
     pub fn attempt(&self, at: usize) -> Option<&Result<Shape, WireError>> {
         self.attempts.get(&at)
     }
 
-    /// Their operations, back to back.
+    /// Returns the concatenated engine operations.
     pub fn ops(&self) -> &[u8] {
         &self.ops
     }
 
-    /// The arguments of those that the server answers.
+    /// Returns the arguments of the server commands.
     pub fn server_commands(&self) -> impl Iterator<Item = Argv<'_>> {
         operations(&self.server).flatten().map(|op: OpRef<'_>| op.argv())
     }
 
-    /// Whether all of it is the engine's, whose replies are sent as they are.
+    /// Whether all replies come from the engine and can be sent unchanged.
     pub fn is_all_engine(&self) -> bool {
         self.server.is_empty() && self.attempts.is_empty()
     }
@@ -152,17 +152,17 @@ impl Queue {
         self.commands.iter().any(|spec| writes.contains(&spec.answered_by))
     }
 
-    /// Whether what some of it does may have to be known to replicas.
+    /// Whether any command may have replicated effects.
     pub fn may_replicate(&self) -> bool {
         self.commands.iter().any(|spec| spec.may_replicate())
     }
 
-    /// Whether some of it are scripts.
+    /// Whether any command is a script.
     pub fn holds_scripts(&self) -> bool {
         self.commands.iter().any(|spec| spec.answered_by == AnsweredBy::Script)
     }
 
-    /// Whether its reads would hold others up: by what they are, or by how many.
+    /// Whether the reads are too slow or too many to run under the shard's lock.
     pub fn is_long(&self, is_long: fn(&Spec) -> bool) -> bool {
         self.len() > READS_AT_ONCE || self.commands.iter().any(|spec| is_long(spec))
     }
@@ -172,7 +172,7 @@ fn check(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
     if spec.flags.contains(Flags::NO_MULTI) {
         return Err(WireError::Static("ERR Command not allowed inside a transaction"));
     }
-    // As much again as the arguments' ends and the header take.
+    // Allow for the argument offsets and the header.
     let bytes = argv.total_bytes() + argv.len() * 8 + 64;
     if bytes > OP_BYTES_MAX {
         return Err(WireError::Custom(format!(
@@ -187,11 +187,11 @@ fn check(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
 pub struct Watching {
     /// All clients' watches.
     watches: Arc<Watches>,
-    /// This client's.
+    /// This client's watch.
     pub watch: Arc<Watch>,
     /// The term that it began in.
     term: Term,
-    /// The shard's leader could not be told: nothing can be said of what is watched.
+    /// Registering with the shard's leader failed, so changes may be missed.
     pub is_broken: bool,
 }
 
@@ -201,7 +201,7 @@ impl Watching {
         Watching { watches: Arc::clone(watches), watch: Arc::default(), term, is_broken: false }
     }
 
-    /// What must hold when a transaction is proposed.
+    /// Returns the precondition for proposing the transaction.
     pub fn guard(&self) -> Guard {
         Guard { watch: Arc::clone(&self.watch), term: self.term }
     }
@@ -224,7 +224,7 @@ mod tests {
         for command in commands {
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let argv = Argv::from(&words[..]);
-            // What was refused is in the queue's own state.
+            // The queue itself records a rejection.
             let _ = queue.push(resolve(argv).expect("a command"), argv, queue.db(), None);
             if *command == "SELECT 5" {
                 queue.select(5);

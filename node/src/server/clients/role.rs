@@ -1,19 +1,18 @@
-//! What a node calls itself before a client: the word has two meanings.
+//! The replication role that a node reports to a client.
 //!
-//! Every node takes every command, so whoever asks "may I write here?" is to hear `master` everywhere;
-//! whoever asks "which of these is the master?" is to hear it once. Clients that are given all addresses
-//! ask the second (Valkey GLIDE, Redisson and Lettuce do), behind a load balancer it is the first. Where
-//! a library's name tells which it means, it is told so; else the operator says it.
+//! Every node accepts every command. A client that asks "may I write here?" (as behind a load
+//! balancer) should see `master` everywhere. A client that is given all addresses and asks "which
+//! is the master?" (Valkey GLIDE, Redisson, Lettuce) should see exactly one. The library's name
+//! decides where it is known; otherwise `--announce-role` does.
 
 use super::registry::Names;
 use crate::ops::config::{AnnounceRole, Settings};
 use crate::shard::replica::Role;
 
-/// Libraries that write only to a master, and do with several: as they call themselves by CLIENT SETINFO,
-/// to which applications append words of their own.
+/// CLIENT SETINFO name prefixes of libraries that write only to masters and tolerate several.
 const WRITE_TO_MASTERS: &[&str] = &["SE.Redis"];
 
-/// Whether the node calls itself a master before a client that calls itself `names`.
+/// Whether the node reports itself as a master to the client identified by `names`.
 pub fn is_master(role: Role, settings: &Settings, names: &Names) -> bool {
     let writes_to_masters = || WRITE_TO_MASTERS.iter().any(|lib| names.lib_name.starts_with(lib));
     role == Role::Leader || settings.announce_role == AnnounceRole::Master || writes_to_masters()

@@ -1,9 +1,9 @@
-//! A planned change of the node that Sentinel calls the master.
+//! Planned failover of the node that Sentinel reports as master.
 //!
-//! A library that learns of a new master closes its connections to the old one, busy or not, and sends the unanswered
-//! commands again (go-redis's `sentinel.go`). So no write may be under way here when the news gets out. Writes are
-//! paused before leadership moves, and until clients have had time to leave. The paused write of a client that has
-//! left is never executed.
+//! A library that learns of a new master closes its connections to the old one, busy or not, and
+//! retries unanswered commands (go-redis's `sentinel.go`). No write may therefore be in flight here
+//! when the change is announced. Writes are paused from before the leadership transfer until
+//! clients have had time to leave. A disconnected client's paused write is never executed.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,16 +16,16 @@ use crate::server::Shared;
 
 /// The longest wait for commands that began before the pause.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// Clients have so long to read their last replies.
+/// Time for clients to read their last replies.
 const READ_TIME: Duration = Duration::from_millis(50);
-/// Clients have so long to hear of the new master, and to close their connections.
+/// Time for clients to learn of the new master and disconnect.
 const LEAVE_TIME: Duration = Duration::from_millis(300);
 /// The pause is extended by this much at a time. Ending it would end an operator's CLIENT PAUSE too.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Hands the leadership of the first shard to `to`, or to the best follower; false if this node still leads, or did
-/// not. `caller` is the id of the client that waits for this.
+/// Transfers leadership of the first shard to `to`, or to the best follower. Returns false if that
+/// fails or this node was not the leader. `caller` is the requesting client's id.
 pub async fn hand_over(shared: &Shared, to: Option<NodeId>, caller: Option<u64>) -> bool {
     let first = shared.first_replica();
     if shared.identity.sentinel_port == 0 || !first.leads() || first.members().len() < 2 {

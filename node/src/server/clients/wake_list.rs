@@ -1,7 +1,7 @@
-//! Clients that have something to be told, and whose connections are to be woken for it.
+//! Deferred wakeups for clients with queued messages.
 //!
-//! A connection sends all that waits for its client at once. So whoever tells clients many things wakes them
-//! when all has been said: a pipeline of messages then costs each subscriber one wake-up and one system call.
+//! A connection sends all its queued messages at once, so producers wake it only after enqueuing
+//! everything. A pipeline of messages then costs each subscriber one wakeup and one system call.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -35,7 +35,7 @@ impl WakeList {
         self.clients.borrow_mut().drain(..).for_each(|client| client.wake());
     }
 
-    /// Wakes them for ever, behind the thread's tasks that are ready: others may publish as well.
+    /// Runs forever, waking clients after the thread's other ready tasks, which may publish too.
     pub async fn keep_waking(&self) -> Infallible {
         std::future::poll_fn(|cx| {
             *self.task.borrow_mut() = Some(cx.waker().clone());

@@ -18,10 +18,10 @@ use crate::server::acl::selector::{Selector, denied_text};
 use crate::server::acl::user::{DEFAULT, User, is_about_passwords, merge_selectors};
 use crate::server::acl::{self, file, tenant};
 
-/// Bits of a password that ACL GENPASS makes, unless told otherwise, and at most.
+/// Default and maximum password bits for ACL GENPASS.
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
-/// Entries that ACL LOG shows.
+/// Default number of entries that ACL LOG returns.
 const LOG_COUNT: usize = 10;
 
 const NO_FILE: WireError = WireError::Static(
@@ -136,7 +136,7 @@ pub(super) fn gen_pass(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireErr
     Ok(())
 }
 
-/// So many hexadecimal digits that nobody can guess.
+/// Returns `digits` cryptographically random hexadecimal digits.
 pub(in crate::server) fn random_password(digits: usize) -> Result<String, WireError> {
     let mut password = String::with_capacity(digits + 64);
     while password.len() < digits {

@@ -80,8 +80,9 @@ pub(super) fn log_get(
     Ok(())
 }
 
-/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | SHUTDOWN ABORT. What was acknowledged is durable whatever
-/// is said: SAVE and NOSAVE concern only the RDB file. A stop waits for no replicas, so there is never one to abort.
+/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | SHUTDOWN ABORT. Acknowledged writes are always durable;
+/// SAVE and NOSAVE affect only the RDB file. A shutdown does not wait for replicas, so there is
+/// never one to abort.
 pub(super) fn shutdown(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireError> {
     let words: Vec<Vec<u8>> = argv.iter().skip(1).map(<[u8]>::to_ascii_lowercase).collect();
     let has = |name: &[u8]| words.iter().any(|word| word == name);

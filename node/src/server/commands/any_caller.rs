@@ -1,4 +1,4 @@
-//! Commands that a node answers alike whoever asks: a client, or a script.
+//! Server commands that both clients and scripts can call.
 
 use std::sync::Arc;
 
@@ -15,21 +15,21 @@ use crate::server::clients::registry::Names;
 use crate::server::stats::info::{self, Snapshot};
 use crate::shard::replica::Replica;
 
-/// What such a command may see.
+/// The caller's context.
 pub(super) struct Caller<'a> {
     pub shared: &'a Arc<Shared>,
-    /// What the caller says of itself.
+    /// The caller's client names.
     pub names: Names,
     /// It expects a node of Redis Cluster.
     pub is_direct: bool,
-    /// Its user; a script has none if that may do everything.
+    /// The caller's user; `None` for a script run by an unrestricted user.
     pub user: Option<&'a User>,
     /// The tenant in whose database it is.
     pub tenant: Option<u64>,
 }
 
 impl Caller<'_> {
-    /// What INFO tells.
+    /// Collects the data for INFO.
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = info::gather(self.shared, &self.names);
         if let Some(user) = self.user {
@@ -78,7 +78,7 @@ pub(super) fn answer(
         Id::PubSubNumPat => pubsub::patterns(caller, w),
         Id::MemoryDoctor => diagnostics::memory_doctor(&caller.snapshot(), w),
         Id::MemoryMallocStats => diagnostics::malloc_stats(&caller.snapshot(), w),
-        // The pool gives back what is free at its end by itself.
+        // The pool releases trailing free space automatically.
         Id::MemoryPurge => w.ok(),
         Id::MemoryStats => diagnostics::memory_stats(&caller.snapshot(), w),
         Id::LolWut => diagnostics::lolwut(argv, w)?,
@@ -107,7 +107,7 @@ pub(in crate::server) fn answer_script(
         _ => None,
     };
     let answered = match waits {
-        // A script is not held up: it is told what there is now.
+        // A script never blocks; report the current state.
         Some(Ok(After::Wait(waiting))) => {
             let local = waiting.local.map(|_| !replica.acknowledges_early());
             Waiting::answer(local, replica.replicas_in_step(), &mut w);
@@ -119,7 +119,7 @@ pub(in crate::server) fn answer_script(
             let number_of = |name: &[u8]| {
                 names::number_of(&replica.read_data().store().view(), name).map(|db| db.0)
             };
-            // A user that has just been deleted is told nothing.
+            // A user that was just deleted gets no result.
             let user = match user {
                 Some(name) => {
                     Some(shared.acl.user(name, &shared.config.get())?.with_numbers(number_of))

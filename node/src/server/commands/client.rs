@@ -35,7 +35,7 @@ pub(super) fn list(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
-/// The clients that fit, among those that the caller sees.
+/// Returns the matching clients that are visible to the caller.
 fn matching(cx: &Context<'_>, filter: &Filter) -> Vec<Arc<Client>> {
     match cx.session.account() {
         Some(account) => {
@@ -49,7 +49,7 @@ fn databases(cx: &Context<'_>) -> u64 {
     cx.shared.config.get().databases
 }
 
-/// Users that are asked for must be there. A tenant does not learn which are.
+/// Checks that the users in a filter exist. Skipped for tenants, which must not learn that.
 fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     for asked in filter.wanted.iter().chain(&filter.unwanted) {
         if let Trait::User(user) = asked
@@ -62,11 +62,11 @@ fn check_users(cx: &Context<'_>, filter: &Filter) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What CLIENT LIST or CLIENT KILL is told: the filters of Redis and of Valkey 9.
+/// The arguments of CLIENT LIST or CLIENT KILL: the filters of Redis and Valkey 9.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Asked {
     filter: Filter,
-    /// Whether the caller is spared, where that is said.
+    /// The SKIPME option, if given.
     skips_me: Option<bool>,
 }
 
@@ -107,7 +107,7 @@ impl Asked {
             };
             let filter = &mut asked.filter;
             let them = if is_unwanted { &mut filter.unwanted } else { &mut filter.wanted };
-            // The last of its kind counts.
+            // A repeated filter replaces the earlier one.
             them.retain(|other| discriminant(other) != discriminant(&what));
             them.push(what);
         }
@@ -115,7 +115,7 @@ impl Asked {
     }
 }
 
-/// What an option with one value asks for.
+/// Parses a filter option that takes one value.
 fn named(
     option: &[u8],
     value: &[u8],
@@ -235,7 +235,7 @@ fn yes_no(value: &[u8]) -> Result<bool, WireError> {
 
 /// CLIENT CAPA capability [capability ...]
 pub(super) fn capa(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
-    // What this build does not know, it need not.
+    // Unknown capabilities are ignored.
     if argv.iter().skip(2).any(|capability| capability.eq_ignore_ascii_case(b"redirect")) {
         cx.client.set_follows();
     }
@@ -323,7 +323,7 @@ pub(super) fn maint_notifications(
     Ok(())
 }
 
-/// A node advertises one address, be it a name or a number.
+/// IP and FQDN types are equivalent, since a node advertises only one address.
 fn endpoint_type(word: &[u8]) -> Result<EndpointType, WireError> {
     match word.to_ascii_lowercase().as_slice() {
         b"internal-ip" | b"internal-fqdn" => Ok(EndpointType::Internal),

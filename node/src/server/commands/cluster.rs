@@ -1,7 +1,8 @@
-//! CLUSTER: Redis Cluster's view of the nodes, for clients that find their way by themselves.
+//! CLUSTER: the Redis Cluster view of the nodes, for cluster-aware clients.
 //!
-//! It is spoken at the direct port. At the other one a member of a cluster answers only what leads such clients
-//! there: some that are none take an answer to CLUSTER NODES for a reason to become one.
+//! The direct port serves all subcommands. On the regular port a member answers only those that
+//! lead such clients to the direct port, because some ordinary clients switch to cluster mode if
+//! CLUSTER NODES succeeds.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec, help};
@@ -18,7 +19,7 @@ use crate::server::stats::slot_stats::Use;
 use crate::server::stats::topology::{Node, Slots, Topology};
 use crate::shard::replica::Replica;
 
-/// Any of the subcommands.
+/// Executes a CLUSTER subcommand.
 pub(super) fn answer(
     cx: &Context<'_>,
     spec: &'static Spec,
@@ -63,9 +64,9 @@ pub(super) fn answer(
             keys.iter().for_each(|key| w.bulk(key));
         }
         Id::ClusterSlotStats => slot_stats(cx, &seen(), argv, w)?,
-        // Nobody reports failures: leaders are elected.
+        // There are no failure reports; Raft elects the leaders.
         Id::ClusterCountFailureReports => known(&seen(), &argv[2]).map(|_| w.int(0))?,
-        // All of it is kept as soon as it is agreed on.
+        // The configuration is durable as soon as it is committed.
         Id::ClusterSaveConfig => w.ok(),
         Id::ClusterHelp => help::answer(Id::Cluster, w),
         _ => return Err(refusal(spec)),
@@ -153,7 +154,7 @@ fn shards(seen: &Topology, w: &mut Writer<'_>) {
     }
 }
 
-/// The field by which Valkey tells a node's zone, if it has one.
+/// Writes Valkey's availability zone field, if the node has a zone.
 fn zone(node: &Node, w: &mut Writer<'_>) {
     if !node.zone.is_empty() {
         w.bulk(b"availability-zone");
@@ -166,7 +167,7 @@ fn all_lines(seen: &Topology) -> String {
     seen.nodes.iter().map(|node| line(seen, node) + "\n").collect()
 }
 
-/// A node as Redis Cluster writes it.
+/// Formats a node's line of CLUSTER NODES.
 fn line(seen: &Topology, node: &Node) -> String {
     let own = if seen.own == Some(node.node) { "myself," } else { "" };
     let role = if node.master.is_some() { "slave" } else { "master" };
@@ -205,12 +206,12 @@ fn info(seen: &Topology) -> String {
     fields.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect()
 }
 
-/// Which slots CLUSTER SLOT-STATS tells of.
+/// The slots that CLUSTER SLOT-STATS reports.
 #[derive(Debug, PartialEq, Eq)]
 enum Counted {
-    /// Those from the first to the last.
+    /// An inclusive range.
     Range(u16, u16),
-    /// So many with the most of something, or the least.
+    /// The top or bottom slots by a metric.
     Ordered { by: Metric, most: usize, is_rising: bool },
 }
 
@@ -224,7 +225,7 @@ enum Metric {
 }
 
 impl Metric {
-    /// In the order in which they are told.
+    /// In reply order.
     const ALL: [(Metric, &'static str); 4] = [
         (Metric::Keys, "key-count"),
         (Metric::Time, "cpu-usec"),
@@ -232,7 +233,7 @@ impl Metric {
         (Metric::BytesOut, "network-bytes-out"),
     ];
 
-    /// Those that are counted.
+    /// Returns the enabled metrics.
     fn counted(by: SlotMetrics) -> impl Iterator<Item = (Metric, &'static str)> {
         Metric::ALL.into_iter().filter(move |(metric, _)| match metric {
             Metric::Keys => true,
@@ -391,7 +392,7 @@ fn keys_in(cx: &Context<'_>, slot: SlotId, most: usize) -> Result<Vec<Vec<u8>>, 
         Ok(is_there && keys.len() < most)
     });
     scanned.map_err(|damage| WireError::Corrupt(damage.to_string()))?;
-    // A leaf is gone through whole.
+    // A scan always finishes its leaf, so it may overshoot.
     keys.truncate(most);
     Ok(keys)
 }

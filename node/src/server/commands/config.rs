@@ -19,7 +19,7 @@ use crate::server::acl::user::DEFAULT;
 use crate::server::messages::notifications;
 use crate::shard::recovery::pool_path;
 
-/// The one setting of Redis's that is a limit of the shard's pool.
+/// The Redis parameter that maps to the pool's memory limit.
 const MAXMEMORY: &str = "maxmemory";
 const REQUIREPASS: &[u8] = b"requirepass";
 
@@ -42,7 +42,7 @@ fn parameters(cx: &Context<'_>, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
         (*engine.limits(), engine.store().limit_bytes())
     };
     for (name, value) in &mut found {
-        // Of several shards each has a part, which changes.
+        // With several shards, each pool has only a varying share of the limit.
         if name.eq_ignore_ascii_case(MAXMEMORY.as_bytes()) && !cx.shared.shards.is_spread() {
             *value = memory.to_string();
         }
@@ -61,7 +61,8 @@ fn parameters(cx: &Context<'_>, patterns: &[&[u8]]) -> Vec<(Vec<u8>, String)> {
     found
 }
 
-/// Puts a tenant's own value in the place of the node's. False for a parameter that does not concern it.
+/// Substitutes a tenant's own value for the node's. Returns false if the parameter is hidden from
+/// tenants.
 fn show_to_tenant(tenant: &Tenant, name: &[u8], value: &mut String) -> bool {
     *value = match &name.to_ascii_lowercase()[..] {
         b"maxmemory" => tenant.memory_bytes.to_string(),
@@ -81,8 +82,8 @@ fn show_to_tenant(tenant: &Tenant, name: &[u8], value: &mut String) -> bool {
     true
 }
 
-/// CONFIG SET name value ...: the node's own settings at once, those that all replicas share by an
-/// operation.
+/// CONFIG SET name value ...: applies local settings immediately, and replicated ones through the
+/// log.
 pub(super) fn set(
     cx: &Context<'_>,
     argv: Argv<'_>,
@@ -131,8 +132,8 @@ pub(super) fn set(
     Ok(if is_own { After::Continue } else { After::Change(shared) })
 }
 
-/// Has clients under TLS met as `settings` say, if any of `pairs` is about that: also when it names the
-/// same files, for they may have changed.
+/// Reloads the TLS configuration if any of `pairs` is a TLS parameter, even with the same paths,
+/// since the files may have changed.
 fn renew_certificate(
     cx: &Context<'_>,
     pairs: &[(&[u8], &[u8])],
@@ -147,7 +148,7 @@ fn renew_certificate(
     certificate.renew(settings).map_err(|reason| SetError::Refused { name, reason })
 }
 
-/// The memory limit that `text` asks for, if this node can give as much.
+/// Parses a memory limit and checks that this node can provide it.
 fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
     let refuse = |reason: String| Err(refused(MAXMEMORY.as_bytes(), reason));
     if cx.shared.shards.is_spread() {
@@ -165,12 +166,12 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
         let store = engine.store();
         (store.limit_bytes(), store.usage(), store.capacity_bytes_max())
     };
-    // Redis's word for no limit. There always is one here: what the node was started with.
+    // In Redis 0 means unlimited. Here it restores the startup limit.
     let bytes = match bytes {
         0 => cx.shared.config.get().memory.unwrap_or(limit),
         bytes => bytes,
     };
-    // A lone node's pool stays as large as it must be. Members of other builds would cut theirs.
+    // A standalone node's pool keeps its minimum size. Members on other builds would shrink theirs.
     if bytes < MEMORY_MIN && !cx.shared.first_replica().is_alone() {
         return refuse(format!("the pools of a cluster need {MEMORY_MIN} bytes at least"));
     }
@@ -187,8 +188,8 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
     Ok(bytes)
 }
 
-/// What the file system that holds the pool's file has free. No bound for a device: all that it has
-/// is reserved already.
+/// Returns the free space of the pool's file system. Unbounded for a device, whose whole capacity
+/// is already reserved.
 fn bytes_beside(pool: &Path) -> u64 {
     match is_device(pool) {
         true => u64::MAX,
@@ -207,7 +208,7 @@ fn limit_of(name: &[u8]) -> Option<(usize, &'static Limit)> {
     LIMITS.iter().enumerate().find(|(_, limit)| is(limit.name) || limit.alias.is_some_and(is))
 }
 
-/// The value that `pair` asks for.
+/// Parses and validates the value in `pair`.
 fn limit_value(limit: &Limit, pair: &[&[u8]]) -> Result<i64, WireError> {
     let refuse = |reason| refused(pair[0], reason);
     let no_integer = || refuse("argument couldn't be parsed into an integer".to_owned());
@@ -222,7 +223,7 @@ fn limit_value(limit: &Limit, pair: &[&[u8]]) -> Result<i64, WireError> {
             let bytes = parse_bytes(&text);
             let bytes =
                 bytes.ok_or_else(|| refuse("argument must be a memory value".to_owned()))?;
-            // Past the end, so that it is refused for being too large.
+            // Map overflow to a value that fails the range check.
             i64::try_from(bytes).unwrap_or(-1)
         }
         _ => parse_i64(pair[1]).ok_or_else(no_integer)?,
@@ -299,7 +300,7 @@ mod tests {
 
     use super::*;
 
-    /// The data directory holds the log, and what leads to the pool.
+    /// The data directory may hold only the log and a symlink to the pool.
     #[test]
     fn room_is_asked_for_where_the_pool_lies() {
         let [logs, elsewhere] = ["/tmp", "/dev/shm"].map(|at| tempfile::tempdir_in(at).unwrap());

@@ -45,7 +45,7 @@ pub(super) fn once(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Resu
     Ok(())
 }
 
-/// Refuses CAIRN.ONCE while a member might stop at an operation with a name.
+/// Rejects CAIRN.ONCE while some member might be unable to apply an operation with a request id.
 pub(in crate::server) fn check_receipts(shared: &Shared) -> Result<(), WireError> {
     let refusal = "NOONCE CAIRN.ONCE can be used once all nodes of the cluster run this version";
     shared.first_replica().all_have_fourth_engine().then_some(()).ok_or(WireError::Static(refusal))
@@ -211,7 +211,7 @@ pub(super) fn hello(
     Ok(())
 }
 
-/// Writes the first fields of the reply to HELLO; so many `more` are to follow.
+/// Writes the first fields of the HELLO reply; the caller adds `more` fields.
 pub(crate) fn begin_greeting(id: u64, mode: &str, more: usize, w: &mut Writer<'_>) {
     w.map(5 + more);
     // "redis", because clients branch on it.
@@ -230,8 +230,8 @@ pub(crate) fn begin_greeting(id: u64, mode: &str, more: usize, w: &mut Writer<'_
 fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
     let zone = &cx.settings.zone;
     let mode = if cx.session.is_direct { "cluster" } else { "standalone" };
-    // Every node takes writes, and there are clients that send none to who greets as a replica. Those of Redis Cluster
-    // want to know.
+    // Every node accepts writes, but some clients never write to a replica. Only Redis Cluster
+    // clients get the real role.
     let is_replica = cx.session.is_direct && !leads_something(cx.shared);
     let role = if is_replica { "replica" } else { "master" };
     begin_greeting(cx.client.id, mode, 2 + usize::from(!zone.is_empty()), w);
@@ -247,7 +247,7 @@ fn greet(cx: &Context<'_>, w: &mut Writer<'_>) {
 
 /// RESET
 pub(super) fn reset(cx: &mut Context<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-    // A CLIENT REPLY SKIP before it still means its own reply, as in Redis.
+    // A preceding CLIENT REPLY SKIP still suppresses this reply, as in Redis.
     let replies = match cx.session.replies {
         ReplyMode::Skipping => ReplyMode::Skipping,
         _ => ReplyMode::On,

@@ -1,4 +1,4 @@
-//! DEBUG: what test suites ask for, as far as it makes sense here.
+//! DEBUG: the subcommands that test suites use, where they apply to Cairn.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::shard::replica::Replica;
 /// The longest that DEBUG SLEEP takes: a day.
 const MAX_SLEEP_SECONDS: f64 = 86_400.0;
 
-/// The most bytes of a value of DEBUG POPULATE.
+/// Maximum value size for DEBUG POPULATE.
 const POPULATE_BYTES_MAX: usize = 512 << 10;
 
 /// DEBUG POPULATE count [prefix] [size]
@@ -27,7 +27,7 @@ const POPULATE_BYTES_MAX: usize = 512 << 10;
 pub(in crate::server) struct Population {
     pub(in crate::server) count: u64,
     prefix: Vec<u8>,
-    /// Each value has so many bytes; None: as many as it needs.
+    /// The fixed size of each value; `None` for its natural length.
     value_bytes: Option<usize>,
 }
 
@@ -97,7 +97,7 @@ pub(super) fn run(
         (b"digest", 2) => Ok(After::Digest),
         (b"digest-value", 3..) => digest_values(cx, argv, w).map(|()| After::Continue),
         (b"reload" | b"loadaof", _) => Ok(After::Save(super::Save::LogOnly("OK"))),
-        // How long elements of lists are kept is decided by their length alone.
+        // A no-op: list elements are encoded by their length alone.
         (b"quicklist-packed-threshold", 3) => {
             w.ok();
             Ok(After::Continue)
@@ -121,7 +121,7 @@ pub(super) fn run(
     }
 }
 
-/// The answer where DEBUG would have to look at another node's memory.
+/// The error when DEBUG needs a shard that has no local replica.
 const NOT_HERE: WireError = WireError::Static(
     "ERR DEBUG looks at what this node has, and it has no replica of some shards: ask one that does",
 );
@@ -154,7 +154,7 @@ fn digest_values(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result
     Ok(())
 }
 
-/// DEBUG OBJECT key: what is true of it in the line that Redis gives.
+/// DEBUG OBJECT key: the applicable fields of Redis's reply.
 fn object(cx: &Context<'_>, key: &[u8], w: &mut Writer<'_>) -> Result<(), WireError> {
     let replica = replica_of(cx, key)?;
     let engine = replica.read();

@@ -1,4 +1,4 @@
-//! LATENCY, MEMORY, MODULE and LOLWUT: how the server does, for people and tools.
+//! Diagnostic commands: LATENCY, MEMORY, MODULE and LOLWUT.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -74,7 +74,7 @@ fn drawn(samples: &VecDeque<Sample>, now_seconds: u64) -> String {
     for Sample { at_seconds, took_ms } in shown {
         let ago = now_seconds.saturating_sub(*at_seconds);
         let bar = "#".repeat((took_ms * GRAPH_WIDTH).div_ceil(longest) as usize);
-        let _ = writeln!(text, "{ago:>7} s ago {took_ms:>7} ms {bar}"); // A String takes everything.
+        let _ = writeln!(text, "{ago:>7} s ago {took_ms:>7} ms {bar}"); // Infallible for a String.
     }
     text
 }
@@ -147,13 +147,13 @@ pub(super) fn histogram(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) {
     }
 }
 
-/// How many calls took at most so many microseconds, for each bucket that has any.
+/// Returns (upper bound in microseconds, cumulative count) for each non-empty bucket.
 fn cumulative(buckets: &[u64; COMMAND_BUCKETS]) -> Vec<(u64, u64)> {
     let mut seen = 0;
     let filled = buckets.iter().enumerate().filter(|(_, count)| **count > 0);
     let steps = filled.map(|(bucket, count)| {
         seen += count;
-        // The last has no end: it is told as the others go on.
+        // The last bucket is unbounded; extrapolate its bound.
         let end = command_bucket_end(bucket).unwrap_or(256 << (2 * bucket));
         (end.div_ceil(1000), seen)
     });
@@ -210,7 +210,7 @@ pub(super) fn malloc_stats(s: &Snapshot, w: &mut Writer<'_>) {
         ("dead blocks that the next commits free", s.dead_bytes),
         ("this process beside the pool", s.anonymous_bytes),
     ] {
-        let _ = writeln!(text, "{:>9}  {what}", human_bytes(bytes)); // A String takes everything.
+        let _ = writeln!(text, "{:>9}  {what}", human_bytes(bytes)); // Infallible for a String.
     }
     w.verbatim(b"txt", &text);
 }
@@ -219,7 +219,7 @@ pub(super) fn malloc_stats(s: &Snapshot, w: &mut Writer<'_>) {
 pub(super) fn memory_doctor(s: &Snapshot, w: &mut Writer<'_>) {
     let mut text = String::new();
     for problem in problems::of_memory(s) {
-        let _ = writeln!(text, "{} {}", problem.what, problem.remedy); // A String takes everything.
+        let _ = writeln!(text, "{} {}", problem.what, problem.remedy); // Infallible for a String.
     }
     if text.is_empty() {
         let (used, limit) = (human_bytes(s.used_memory), human_bytes(s.maxmemory));
@@ -250,7 +250,7 @@ pub(super) fn no_modules() -> WireError {
     WireError::Static("ERR Cairn loads no modules: scripts and functions extend it")
 }
 
-/// LOLWUT [VERSION version]: stones on each other, never the same, and the version.
+/// LOLWUT [VERSION version]: draws a random cairn and prints the version.
 pub(super) fn lolwut(argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     if let (Some(word), Some(number)) = (argv.get(1), argv.get(2))
         && word.eq_ignore_ascii_case(b"version")
@@ -277,7 +277,7 @@ fn cairn(seed: u64) -> String {
         let draw = (seed >> (10 + 6 * stone)) as usize;
         let left = middle - width / 2 - 1;
         let face = ["_", ".", "_", "'"][draw & 3];
-        let _ = writeln!(text, "{:left$}({})", "", face.repeat(width)); // A String takes everything.
+        let _ = writeln!(text, "{:left$}({})", "", face.repeat(width)); // Infallible for a String.
         width += 2 + (draw >> 2 & 3);
         middle = middle + (draw >> 4 & 1) - (draw >> 5 & 1);
     }

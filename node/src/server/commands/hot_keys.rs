@@ -12,16 +12,16 @@ use super::Context;
 use crate::ops::clock;
 use crate::server::stats::hot_keys::{Session, Wish};
 
-/// Keys that are told unless somebody asks for another number, and at most.
+/// Default and maximum number of keys reported.
 const COUNT: usize = 10;
 const COUNT_MAX: i64 = 64;
-/// For how long it may be asked to go on.
+/// Maximum DURATION.
 const SECONDS_MAX: i64 = 1_000_000;
 
 /// HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]
 pub(super) fn start(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Result<(), WireError> {
     const RUNS: WireError = WireError::Static("ERR hotkey tracking session already in progress");
-    // Redis says so first, whatever is asked for.
+    // Redis checks this before parsing the arguments.
     if cx.shared.hot_keys.session().as_ref().is_some_and(Session::goes_on) {
         return Err(RUNS);
     }
@@ -33,7 +33,7 @@ pub(super) fn start(cx: &Context<'_>, argv: Argv<'_>, w: &mut Writer<'_>) -> Res
     Ok(())
 }
 
-/// Reads what is asked for; `has_slots` where Redis Cluster is spoken.
+/// Parses HOTKEYS START. `has_slots` is true in cluster mode.
 fn wish(argv: Argv<'_>, has_slots: bool) -> Result<Wish, WireError> {
     let refuse = |text| Err(WireError::Static(text));
     let is =
@@ -180,7 +180,7 @@ pub(super) fn get(cx: &Context<'_>, w: &mut Writer<'_>) {
     }
 }
 
-/// Slots that follow one another, each time the first and the last; of none all are meant.
+/// Merges slots into inclusive ranges. An empty set means all slots.
 fn ranges(slots: &BTreeSet<SlotId>) -> Vec<(u16, u16)> {
     if slots.is_empty() {
         return vec![(0, SLOTS - 1)];

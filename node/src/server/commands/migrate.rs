@@ -1,4 +1,4 @@
-//! MIGRATE: what is asked for.
+//! Argument parsing for MIGRATE.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{Args, CommandId};
 use cairn_protocol::resp::Argv;
 
-/// How long the other server may take for anything when the client names no time.
+/// The I/O timeout if the client gives no positive one.
 const TIMEOUT_MS: u64 = 1000;
 
-/// Keys that go to another server.
+/// The arguments of MIGRATE.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::server) struct Migration {
     pub(in crate::server) host: String,
     pub(in crate::server) port: u16,
-    /// The database there, which the other server judges.
+    /// The destination database, validated by the target.
     pub(in crate::server) db: i64,
-    /// How long the other server may take for anything.
+    /// Timeout for each exchange with the target.
     pub(in crate::server) timeout: Duration,
-    /// They stay here as well.
+    /// COPY: keep the local keys.
     pub(in crate::server) copies: bool,
-    /// They take the place of what is there.
+    /// REPLACE: overwrite existing keys on the target.
     pub(in crate::server) replaces: bool,
-    /// What follows AUTH, if anything does.
+    /// The arguments for AUTH, if any.
     pub(in crate::server) login: Vec<Vec<u8>>,
     pub(in crate::server) keys: Vec<Vec<u8>>,
 }
@@ -50,7 +50,7 @@ impl Migration {
                          string",
                     ));
                 }
-                // Those that its user was asked about.
+                // Use exactly the keys that the ACL check saw.
                 let named = keys_of(CommandId::Migrate.spec(), argv);
                 keys = named.map(|at| argv[at].to_vec()).collect();
                 break;
@@ -60,7 +60,7 @@ impl Migration {
         }
         let timeout_ms = Args::new(argv, 5).int()?;
         let db = Args::new(argv, 4).int()?;
-        // Redis reads a port as C does, and cannot connect to what comes of it.
+        // As in Redis, an invalid port causes a connection error, not a syntax error.
         let port = std::str::from_utf8(&argv[2]).ok().and_then(|port| port.parse().ok());
         Ok(Migration {
             host: String::from_utf8_lossy(&argv[1]).into_owned(),

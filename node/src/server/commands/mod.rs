@@ -49,7 +49,7 @@ use crate::ops::config::Settings;
 use crate::ops::metrics::Shard as Stats;
 use crate::routing::Way;
 
-/// What a handler may see and change.
+/// The state available to a command handler.
 pub(super) struct Context<'a> {
     pub settings: Rc<Settings>,
     pub wake_list: &'a WakeList,
@@ -57,11 +57,11 @@ pub(super) struct Context<'a> {
     pub stats: &'a Arc<Stats>,
     pub session: &'a mut Session,
     pub client: &'a Arc<Client>,
-    /// The shard that its commands go to; None while there is one.
+    /// The route of the current commands; `None` with a single shard.
     pub current: Option<&'a Way>,
 }
 
-/// Settings that lie in the shard's own state.
+/// Settings stored in the shard's replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SharedSettings {
     /// Limits of encodings, by number.
@@ -79,33 +79,33 @@ impl SharedSettings {
     }
 }
 
-/// What the connection does once the reply is written.
+/// The connection's follow-up action after a handler returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum After {
-    /// Goes on.
+    /// Continues with the next request.
     Continue,
-    /// Sends what there is and closes.
+    /// Flushes replies and closes.
     Close,
-    /// Goes on after a while.
+    /// Sleeps, then continues.
     Sleep(Duration),
     /// Answers WAIT or WAITAOF.
     Wait(Waiting),
-    /// Takes a member out of the group, and answers how that went.
+    /// Removes a member and replies with the outcome.
     Remove {
         /// The member.
         node: NodeId,
-        /// If it is down, it goes although a shard needs its replica.
+        /// Remove a member that is down even if a shard needs its replica.
         is_forced: bool,
     },
-    /// Changes how the data lie over shards and nodes, and answers what comes of it.
+    /// Changes the shard layout and replies with the outcome.
     Order(Order),
-    /// Answers how they lie.
+    /// Replies with the shard layout.
     Layout,
-    /// Has another member lead, the one named or the best, and answers how that went.
+    /// Transfers leadership to the given or the best member, and replies with the outcome.
     HandOver(Option<NodeId>),
-    /// Writes very many keys.
+    /// Runs DEBUG POPULATE.
     Populate(Population),
-    /// Answers with one number for all data.
+    /// Replies with a digest of all data.
     Digest,
     /// Makes all writes durable, and answers.
     Save(Save),
@@ -121,30 +121,30 @@ pub(super) enum After {
     Artifact,
     /// Executes a subcommand of CAIRN.TENANT, or the CONFIG SET of a tenant.
     Tenant,
-    /// Changes what all replicas share. The reply stands if that succeeds.
+    /// Changes replicated settings. The reply is kept only if that succeeds.
     Change(SharedSettings),
 }
 
-/// What of a backup takes a while.
+/// The asynchronous steps of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackupStep {
     Begin,
     Next,
 }
 
-/// What WAIT and WAITAOF wait for.
+/// The arguments of WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Waiting {
-    /// So many replicas in step with all writes that were acknowledged here.
+    /// Number of replicas that must have all writes acknowledged here.
     pub(super) replicas: usize,
-    /// At most so long; zero: however long it takes.
+    /// The timeout; zero waits forever.
     pub(super) longest: Duration,
-    /// WAITAOF: whether what this node wrote is to be on the medium too.
+    /// WAITAOF only: whether local writes must be synced to storage.
     pub(super) local: Option<bool>,
 }
 
 impl Waiting {
-    /// Answers that so many replicas are in step, and WAITAOF whether this node's medium has the writes.
+    /// Writes the reply: the number of replicas in sync and, for WAITAOF, the local sync status.
     pub(super) fn answer(local: Option<bool>, replicas: usize, w: &mut Writer<'_>) {
         if let Some(local) = local {
             w.array(2);
@@ -183,14 +183,14 @@ fn run(
         _ => {}
     }
     if spec.parent == Some(Id::Client) && cx.session.has_said_caching() {
-        // It was said of the next command that is none of these.
+        // CLIENT CACHING applies to the next command other than CLIENT.
         cx.session.say_caching();
     }
     let w = &mut Writer::new(out, cx.session.proto);
     match spec.id {
         Id::Ping => connection::ping(cx.session.only_listens(), argv, w)?,
         Id::Echo => w.bulk(&argv[1]),
-        // A request that has a command in it never comes here.
+        // A CAIRN.IN that is followed by a command never gets here.
         Id::In => return Err(WireError::Syntax),
         Id::Once => connection::once(cx, argv, w)?,
         Id::Select => connection::select(cx, argv, w)?,
@@ -315,7 +315,7 @@ fn run(
         Id::Sync if !cx.session.is_replica => return Ok(After::Sync),
         Id::Sync | Id::PSync => return Err(persistence::refuse_replica(cx)),
         Id::ReplConf => persistence::repl_conf(cx, argv, w)?,
-        // Nothing is ever on its way for one client and not for another.
+        // A no-op: migrations never need ASK redirects.
         Id::Asking if cx.session.is_direct => w.ok(),
         Id::Asking => return Err(replication::no_cluster()),
         _ if spec.parent == Some(Id::Cluster) => cluster::answer(cx, spec, argv, w)?,
@@ -346,7 +346,7 @@ pub(super) fn answers_by_message(command: CommandId) -> bool {
     )
 }
 
-/// What a command is answered that has no place in a transaction, though it may be queued.
+/// Returns the error for a command that can be queued but not executed in a transaction.
 pub(super) fn refusal_in_transaction(command: CommandId) -> Option<&'static str> {
     match command {
         CommandId::Monitor => Some("ERR MONITOR isn't allowed for DENY BLOCKING client"),
@@ -356,13 +356,13 @@ pub(super) fn refusal_in_transaction(command: CommandId) -> Option<&'static str>
     }
 }
 
-/// Whether a client may send it that subscribes to something and speaks RESP2.
+/// Whether a RESP2 client may send the command in subscribed mode.
 pub(super) fn is_for_subscribers(command: CommandId) -> bool {
     let others = matches!(command, CommandId::Ping | CommandId::Quit | CommandId::Reset);
     others || answers_by_message(command)
 }
 
-/// The answer to any other command of such a client.
+/// The error for a command that is not allowed in subscribed mode.
 pub(super) fn not_for_subscribers(name: &str) -> WireError {
     WireError::Custom(format!(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \

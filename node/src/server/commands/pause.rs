@@ -39,7 +39,7 @@ pub(super) fn unpause(cx: &Context<'_>, w: &mut Writer<'_>) {
     w.ok();
 }
 
-/// MONITOR. Whoever says it twice is answered once, as in Redis.
+/// MONITOR. A repeated MONITOR gets no reply, as in Redis.
 pub(super) fn monitor(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     if cx.session.monitoring.is_none() {
         cx.session.monitoring = Some(cx.shared.monitors.begin(cx.client));

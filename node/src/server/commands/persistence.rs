@@ -1,5 +1,5 @@
-//! SAVE, REPLICAOF, FAILOVER and their like: what of Redis's persistence and replication has a meaning
-//! here, and what to do instead of the rest.
+//! Redis's persistence and replication commands (SAVE, REPLICAOF, FAILOVER and others). Unsupported
+//! ones return an error that names the alternative.
 
 use cairn_protocol::WireError;
 use cairn_protocol::resp::{Argv, Writer};

@@ -1,4 +1,4 @@
-//! SUBSCRIBE, PUBLISH, PUBSUB and their kin.
+//! Pub/Sub commands.
 
 use cairn_protocol::WireError;
 use cairn_protocol::cluster::pubsub::{Channel, Subject};
@@ -9,10 +9,10 @@ use super::any_caller::Caller;
 use super::{Context, lossy};
 use crate::server::messages::pubsub::subscriber::Subscriber;
 
-/// The work of matching a tenant's pattern against all its channels: some milliseconds.
+/// Work budget, a few milliseconds, for matching a tenant's pattern against all its channels.
 const MATCHING: Bound = Bound { steps: 300_000, deadline: 0, ..Bound::NONE };
 
-/// How a subject's commands call themselves in their replies.
+/// Returns the subscribe and unsubscribe names used in replies.
 pub(crate) fn verbs(subject: Subject) -> (&'static [u8], &'static [u8]) {
     match subject {
         Subject::Channel => (b"subscribe", b"unsubscribe"),
@@ -69,7 +69,7 @@ pub(super) fn unsubscribe(
     if subscriber.as_ref().is_some_and(|subscriber| subscriber.is_idle()) {
         *subscriber = None;
     }
-    // What came before must not follow the word that nothing more will.
+    // Queued messages must precede the unsubscribe confirmation.
     cx.client.outbox.move_to(&mut cx.session.before_reply);
 }
 
@@ -138,7 +138,8 @@ fn names(caller: &Caller<'_>, subject: Subject, pattern: Option<&[u8]>) -> Vec<b
     all.into_iter().filter(|name| may_know(caller, subject, name)).collect()
 }
 
-/// A user that is bound to databases learns only of names that it may subscribe to. Redis tells all others everything.
+/// A user restricted to certain databases sees only names that it may subscribe to. Other users see
+/// all, as in Redis.
 fn may_know(caller: &Caller<'_>, subject: Subject, name: &[u8]) -> bool {
     caller
         .user

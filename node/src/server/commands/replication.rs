@@ -1,4 +1,4 @@
-//! ROLE, READONLY, READWRITE and CAIRN.RAFT: how this node stands among its peers, and who is one.
+//! ROLE, READONLY, READWRITE and CAIRN.RAFT: replication role and membership.
 
 use cairn_protocol::WireError;
 use cairn_protocol::ids::NodeId;
@@ -9,8 +9,8 @@ use crate::server::Shared;
 use crate::server::clients::role::is_master;
 use crate::shard::replica::{GroupMember, Role};
 
-/// ROLE, as Redis words it: the leader is a master, the others are its replicas, but before clients that
-/// need a master everywhere.
+/// ROLE. The leader reports as master and the others as replicas, except to clients that need every
+/// node to be a master.
 pub(super) fn role(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     let replica = cx.shared.first_replica();
     let offset = i64::try_from(replica.read_data().store().applied().1.0).unwrap_or(i64::MAX);
@@ -68,7 +68,7 @@ pub(super) fn read_only(
     Ok(())
 }
 
-/// What Redis Cluster's commands are answered where it is not spoken.
+/// The error for Redis Cluster commands outside cluster mode.
 pub(super) fn no_cluster() -> WireError {
     WireError::Static("ERR This instance has cluster support disabled")
 }
@@ -84,8 +84,7 @@ pub(super) fn remove(cx: &mut Context<'_>, argv: Argv<'_>) -> Result<After, Wire
     found.map(|node| After::Remove { node, is_forced }).map_err(WireError::Custom)
 }
 
-/// The member that an operator means by `text`: its number, or the address of its peer port or that for
-/// clients, as CAIRN.RAFT STATUS shows them.
+/// Finds a member by id, peer address or client address, as shown by CAIRN.RAFT STATUS.
 pub(super) fn named(text: &str, members: &[GroupMember]) -> Result<NodeId, String> {
     let is_meant = |member: &&GroupMember| {
         let (host, port) = member.for_clients();
@@ -169,10 +168,10 @@ pub(super) fn status(cx: &mut Context<'_>, w: &mut Writer<'_>) {
     }
 }
 
-/// Whether a member is there, as its leader knows.
+/// Returns a member's liveness as seen by the leader.
 fn state(member: &GroupMember) -> &'static str {
     match member.missing_ms {
-        // Another node leads, and knows.
+        // Only the leader knows.
         None => "unknown",
         Some(_) if member.is_there() => "online",
         Some(_) if member.is_gone() => "gone",
@@ -214,7 +213,7 @@ mod tests {
             let refusal = named(text, &members).expect_err(text);
             assert!(refusal.ends_with("7 at 10.0.0.1:16379, 8 at db-2:16379, 9 at [::1]:26379"));
         }
-        // One's port for clients is the other's for peers.
+        // One member's client port is the other's peer port.
         let odd = [member(7, "a:20000"), member(8, "a:30000")];
         let refusal = named("a:20000", &odd).expect_err("it is either");
         assert_eq!(

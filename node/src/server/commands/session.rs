@@ -1,5 +1,5 @@
-//! What a connection has agreed on with its client: protocol, database, login, what is answered.
-//! No IO; the connection owns one and the commands of this room change it.
+//! A connection's session state: protocol, database, user and reply mode. No I/O; the connection
+//! owns it and command handlers update it.
 
 use std::sync::Arc;
 
@@ -29,9 +29,9 @@ pub enum ReplyMode {
     On,
     /// None.
     Off,
-    /// All but that of the next command.
+    /// Skip the next command's reply.
     SkipNext,
-    /// Not that of the command now running.
+    /// Skip the current command's reply.
     Skipping,
 }
 
@@ -44,91 +44,91 @@ pub struct OwnDraft {
     pub key: Vec<u8>,
     /// Its file.
     pub draft: Arc<Draft>,
-    /// Its bytes in a tenant's account.
+    /// The charge against the tenant's quota.
     pub held: Option<crate::server::clients::holdings::HeldDraft>,
 }
 
-/// A backup on its way to a connection's client.
+/// A backup being streamed to the client.
 #[derive(Debug)]
 pub struct TakenBackup {
-    /// The pools, until all of them are taken.
+    /// The pools, until all have been sent.
     pub pools: Option<TakenPools>,
-    /// The artifacts that they name, if they name any.
+    /// The artifacts that the pools reference, if any.
     pub artifacts: Option<ArtifactsBackup>,
 }
 
-/// The pools of such a backup.
+/// The pools of a backup in progress.
 #[derive(Debug)]
 pub enum TakenPools {
-    /// Of the one shard there is.
+    /// A single shard.
     One(Arc<Backup>),
-    /// Of all shards.
+    /// Multiple shards.
     Spread(Box<SpreadBackup>),
 }
 
 /// A connection's state between commands.
 #[derive(Debug)]
 pub struct Session {
-    /// It has come by the direct port, and expects a node of Redis Cluster.
+    /// The client connected to the direct port and expects Redis Cluster behavior.
     pub is_direct: bool,
     /// RESP2 until HELLO 3.
     pub proto: Proto,
     /// The database of the running command: the one that SELECT chose, unless CAIRN.IN has named another.
     pub db: u64,
-    /// The one that SELECT chose, while CAIRN.IN has named another.
+    /// The selected database, saved while CAIRN.IN overrides it.
     pub selected: Option<u64>,
-    /// The name that CAIRN.ONCE has given the command at hand, until it is used up.
+    /// The current command's CAIRN.ONCE request id, until consumed.
     pub once: Option<Once>,
-    /// That prefix has been read.
+    /// The current command's CAIRN.ONCE prefix has been parsed.
     pub has_entered_once: bool,
-    /// The databases that the command at hand names have been looked up.
+    /// The current command's database names have been resolved.
     pub has_replaced_names: bool,
-    /// The shard map was refreshed for the command at hand.
+    /// The shard map was refreshed for the current command.
     pub has_current_map: bool,
-    /// Its user's rules name databases that have not been looked up.
+    /// The user's rules contain unresolved database names.
     pub lacks_numbers: bool,
     /// May it run commands?
     pub authenticated: bool,
-    /// Who it is, ...
+    /// The current user.
     pub user: Arc<User>,
-    /// ... whether there is something that this user may not do, ...
+    /// Whether the user's commands need permission checks.
     pub is_restricted: bool,
-    /// ... and of which of [`Acl::version`] that is known.
+    /// The [`Acl::version`] at which `user` was loaded.
     pub(crate) acl_version: u64,
-    /// Its place among the connections of its tenant.
+    /// The connection's slot in its tenant's quota.
     pub seat: Option<Seat>,
     /// The memory of the keys that it watches.
     pub watched_bytes: usize,
     /// Which replies are sent.
     pub replies: ReplyMode,
-    /// What was queued since MULTI.
+    /// The commands queued since MULTI.
     pub queue: Option<Box<Queue>>,
-    /// What WATCH asked for.
+    /// The WATCH state.
     pub watching: Option<Watching>,
-    /// Reads may be answered by any replica, from what it has (READONLY).
+    /// Any replica may serve reads, possibly stale (READONLY).
     pub readonly: bool,
     /// Whether reads count as uses of their keys (CLIENT NO-TOUCH).
     pub touch: Touch,
-    /// The backup that it takes.
+    /// The backup in progress.
     pub backup: Option<Box<TakenBackup>>,
-    /// It has acted as a replica, so it would take a snapshot for the start of a stream of writes.
+    /// The client has acted as a replica, so it would expect a replication stream after a snapshot.
     pub is_replica: bool,
-    /// The artifact that it writes.
+    /// The artifact being written.
     pub draft: Option<Box<OwnDraft>>,
-    /// What it subscribes to.
+    /// Pub/Sub subscriptions.
     pub subscriber: Option<Box<Subscriber>>,
-    /// Which keys it is told of that it keeps.
+    /// CLIENT TRACKING state.
     pub tracked: Option<Tracked>,
-    /// Whether it is shown what is executed.
+    /// Set in MONITOR mode.
     pub monitoring: Option<Monitoring>,
-    /// CLIENT CACHING was said: 2 until that command ends, 1 until the next does.
+    /// CLIENT CACHING countdown: 2 during that command, 1 during the next.
     pub(crate) caching: u8,
     /// Messages that are to be sent before the reply to the command that is running.
     pub before_reply: Vec<u8>,
 }
 
 impl Session {
-    /// A new connection's, which must log in where a password is set.
+    /// Creates the session of a new connection. It is unauthenticated if a password is required.
     pub fn new(acl: &Acl, settings: &Settings) -> Session {
         let acl_version = acl.version();
         let user = acl.default_user(settings);
@@ -164,13 +164,13 @@ impl Session {
         }
     }
 
-    /// Its client has logged in as `user`.
+    /// Authenticates the session as `user`.
     pub fn log_in(&mut self, user: &Arc<User>) {
         self.authenticated = true;
         self.become_user(user.after(&self.user));
     }
 
-    /// Its client becomes another tenant's, or no tenant's. It keeps nothing of the former.
+    /// Switches to another tenant, or none, and drops all state tied to the previous one.
     pub fn change_seat(&mut self, seat: Option<Seat>) {
         (self.subscriber, self.tracked, self.monitoring) = (None, None, None);
         (self.watching, self.draft, self.backup, self.seat) = (None, None, None, seat);
@@ -196,7 +196,7 @@ impl Session {
         queued + watched + self.subscriber.as_ref().map_or(0, |subscriber| subscriber.bytes)
     }
 
-    /// Takes note of the number of a name in its user's rules.
+    /// Records the number that a database name in the user's rules resolved to.
     pub fn learn_number(&mut self, name: &[u8], db: u64) {
         self.become_user(self.user.with_numbers(|known| (known == name).then_some(db)));
     }
@@ -227,12 +227,12 @@ impl Session {
         }
     }
 
-    /// Takes over what has become of its user.
+    /// Reloads the user if the ACL has changed.
     #[inline]
     pub fn follow(&mut self, acl: &Acl, settings: &Settings) {
         if self.acl_version != acl.version() {
             self.acl_version = acl.version();
-            // The connection of one who is gone is closed; what it has sent already is not executed.
+            // A deleted user's connection is being closed; deny the requests already received.
             let gone = || Arc::new(User::new(self.user.name()));
             let user =
                 acl.user(self.user.name(), settings).filter(|user| !user.shuts_out(&self.user));
@@ -240,21 +240,21 @@ impl Session {
             if !user.is_all_powerful() && user.selectors() != self.user.selectors()
                 || user.home() != self.user.home()
             {
-                // What it has queued was judged by other rules.
+                // The queued commands were checked against the old rules.
                 self.queue.iter_mut().for_each(|queue| queue.fail());
             }
             self.become_user(user);
         }
     }
 
-    /// Whether it may only change its subscriptions: in RESP2 a client could not tell messages from
+    /// Whether the client is in RESP2 subscribed mode, where it could not tell messages from
     /// replies.
     #[inline]
     pub fn only_listens(&self) -> bool {
         self.subscriber.is_some() && self.proto == Proto::Resp2
     }
 
-    /// To be called after each command: moves a skip on to the command it is meant for.
+    /// Resets per-command state. Must be called after each command.
     #[inline]
     pub fn end_command(&mut self) {
         (self.once, self.has_entered_once) = (None, false);
@@ -272,17 +272,18 @@ impl Session {
         }
     }
 
-    /// Takes note that CLIENT CACHING was said of the next command, which this is not.
+    /// Makes CLIENT CACHING apply to the next command.
     pub fn say_caching(&mut self) {
         self.caching = 2;
     }
 
-    /// Whether CLIENT CACHING was said of the running command.
+    /// Whether CLIENT CACHING applies to the current command.
     pub fn has_said_caching(&self) -> bool {
         self.caching > 0
     }
 
-    /// Whether a read may be old. EXEC relies on what was read behind WATCH, also after READONLY.
+    /// Whether stale reads are allowed. Never during a WATCH, even with READONLY, since EXEC relies
+    /// on those reads.
     pub fn takes_stale(&self) -> bool {
         self.readonly && self.watching.is_none()
     }
@@ -292,7 +293,7 @@ impl Session {
         matches!(self.replies, ReplyMode::Off | ReplyMode::Skipping)
     }
 
-    /// What the client may send, which is little before it has logged in.
+    /// Returns the request size limits, which are low before authentication.
     pub fn limits(&self, settings: &Settings) -> Limits {
         let to_usize = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         if !self.authenticated {

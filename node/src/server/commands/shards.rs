@@ -1,4 +1,4 @@
-//! CAIRN.CLUSTER: how the data lie over shards and nodes.
+//! CAIRN.CLUSTER: the placement of shards and replicas.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::{CommandId, Spec};
@@ -10,7 +10,7 @@ use super::replication::named;
 use super::{Context, lossy};
 use crate::cluster::shards::Order;
 
-/// What an operator orders.
+/// Parses a subcommand that changes the layout.
 pub(super) fn order(
     cx: &Context<'_>,
     spec: &'static Spec,

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and what belongs to it.
+//! CLIENT TRACKING and related subcommands.
 
 use cairn_protocol::WireError;
 use cairn_protocol::command::Args;
@@ -51,7 +51,7 @@ impl Options {
         Ok(options)
     }
 
-    /// What they ask for of a client that is told by `before` so far.
+    /// Validates the options against the client's current mode, `before`.
     fn wishes(self, before: Option<&Mode>) -> Result<Wishes, WireError> {
         let Options { redirect, prefixes, bcast, opt_in, opt_out, no_loop } = self;
         if !bcast && !prefixes.is_empty() {
@@ -93,7 +93,7 @@ fn refuse<T>(text: &str) -> Result<T, WireError> {
     Err(WireError::Custom(format!("ERR {text}")))
 }
 
-/// All beginnings of keys that a client names, none of which may be that of another.
+/// Merges new prefixes with the existing ones, rejecting overlaps.
 fn joined(had: Option<&Prefixes>, given: Vec<Box<[u8]>>) -> Result<Prefixes, WireError> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let mut all = had.cloned().unwrap_or_default();
@@ -113,7 +113,7 @@ fn joined(had: Option<&Prefixes>, given: Vec<Box<[u8]>>) -> Result<Prefixes, Wir
         ));
     }
     if given.is_empty() {
-        // Every key begins with nothing.
+        // The empty prefix matches every key.
         all.insert(Box::default());
     }
     all.extend(given);
@@ -133,7 +133,7 @@ pub(super) fn tracking(
             let wishes = options.wishes(before)?;
             let number = session_of(cx.shared.clients.life(), cx.client.id);
             let is_direct = cx.session.is_direct;
-            // What it keeps so far stays noted under its number.
+            // Keys already tracked stay registered under the same session id.
             cx.session.tracked =
                 Some(cx.shared.tracking.begin((cx.client, number), is_direct, wishes));
         }
@@ -176,7 +176,7 @@ pub(super) fn caching(
     Ok(())
 }
 
-/// Whom a client has told instead of it, 0 for none; -1 if it is not told at all.
+/// Returns the redirect target's id: 0 for none, -1 if tracking is off.
 fn redirect(cx: &Context<'_>) -> i64 {
     cx.session.tracked.as_ref().map_or(-1, |tracked| tracked.tracker.wishes.redirect as i64)
 }

@@ -1,4 +1,4 @@
-//! MULTI, DISCARD, WATCH, UNWATCH. EXEC is the connection's: it may have to wait.
+//! MULTI, DISCARD, WATCH and UNWATCH. The connection handles EXEC, which may have to wait.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::routing::Way;
 use crate::server::clients::account::KEPT_NAME_BYTES;
 use crate::server::clients::queue::{Queue, Watching};
 
-/// Keys that begin to be watched under one hold of the shard's lock.
+/// Maximum number of watches registered per acquisition of the shard's lock.
 const KEYS_AT_ONCE: usize = 64;
 
 /// MULTI
@@ -48,7 +48,7 @@ pub(super) fn watch(
     cx.session.watched_bytes = before + argv.total_bytes() + (argv.len() - 1) * KEPT_NAME_BYTES;
     let replica = cx.current.map_or(Some(cx.shared.first_replica()), Way::replica);
     let Some(replica) = replica else {
-        // Who leads the shard is told, and knows what has changed.
+        // No local replica: the shard's leader tracks the watch.
         let nobody = || Watching::new(&Arc::default(), Term::default());
         cx.session.watching.get_or_insert_with(nobody);
         w.ok();
@@ -57,7 +57,7 @@ pub(super) fn watch(
     let db = Db(cx.session.db);
     let names: Vec<&[u8]> = argv.iter().skip(1).collect();
     for names in names.chunks(KEYS_AT_ONCE) {
-        // While this is held nothing is applied: each change is before the watch or is seen by it.
+        // The lock blocks applying, so each change either precedes the watch or is seen by it.
         let engine = replica.read_to_watch();
         let watching = cx
             .session

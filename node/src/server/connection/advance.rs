@@ -1,5 +1,5 @@
-//! Running requests as far as nothing must be waited for: reads are answered in place, writes gathered into
-//! the connection's batch.
+//! The synchronous request loop: executes reads inline and collects writes into the connection's
+//! batch, until it would have to wait.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -29,12 +29,12 @@ use crate::shard::batch::{Batch, HOLD_READS, Ran, is_brief, is_long};
 
 /// Bytes of a batch's writes, reads and ready replies after which it is submitted.
 pub(super) const SUBMIT_BYTES: usize = 1 << 20;
-/// Writes of a batch, and their bytes, after which it is submitted while there is little room: one of
-/// deletes must fit in what evacuation leaves, so a few.
+/// Batch limits while free space is low. They are small because a batch of deletes must fit in the
+/// space that compaction leaves.
 const SCARCE_WRITES: u32 = 8;
 const SCARCE_BYTES: usize = 8 << 10;
 
-/// The bytes that a batch holds. One that fills its tenant's turn counts as full.
+/// Returns a batch's size in bytes. A batch that fills its tenant's time slice counts as full.
 #[inline]
 pub(super) fn weight_bytes(batch: &Batch) -> usize {
     if batch.fills_turn() { SUBMIT_BYTES } else { batch.held_bytes() }
@@ -44,7 +44,7 @@ pub(super) fn weight_bytes(batch: &Batch) -> usize {
 struct Pass<'g, 'r> {
     run: Run<'g>,
     ahead: Ahead<'r>,
-    /// The keys of the requests before this one have been fetched over shards.
+    /// Keys have been prefetched across shards for the requests before this index.
     fetched_upto: usize,
     requests: Requests<'r>,
     /// Each command is timed by itself.
@@ -118,7 +118,8 @@ impl Connection {
         next.unwrap_or(Next::Done)
     }
 
-    /// Answers a request, or adds it to the pending batch. Returns what has to happen before the next one.
+    /// Executes a request or adds it to the pending batch. Returns any step required before the
+    /// next request.
     #[inline]
     fn act(
         &mut self,
@@ -145,7 +146,7 @@ impl Connection {
                 let is_timed = pass.is_exact || self.session.seat.is_some();
                 let (start, from) = (is_timed.then(clock::now), scratch.out.len());
                 self.run_in_place(scratch, pass.requests, spec, at);
-                // Behind a write its reply lies elsewhere.
+                // Zero after a pending write, since the reply then goes into the batch.
                 let reply_bytes = scratch.out.len() - from;
                 if start.is_some() || reply_bytes as u64 >= pass.reply_larger_than {
                     let nanos = start.map_or(0, clock::nanos_since);
@@ -180,7 +181,7 @@ impl Connection {
             return Err(Next::PinnedRead(spec).into());
         }
         if scratch.is_busy() || !pass.run.open(&self.session, scratch) {
-            // It may be too long to be sent on: then it is refused alone.
+            // It may be too large to forward. Submit first, so that only this read is rejected.
             if scratch.is_busy() && staging::is_needed(argv) {
                 return Err(Next::Submit.into());
             }
@@ -195,7 +196,7 @@ impl Connection {
             && self.session.selected.is_none()
             && at + 1 < requests.len();
         if looks_ahead && pass.ahead.spec(at).is_none() {
-            // The next key of database 0 is mostly another shard's.
+            // In database 0 the next key usually belongs to another shard.
             match self.table().filter(|_| self.session.db == 0) {
                 None => pass.ahead = pass.run.look_ahead(&self.session, requests, at),
                 Some(table) if at >= pass.fetched_upto => {
@@ -210,7 +211,7 @@ impl Connection {
         }
         let reply = from..scratch.out.len();
         scratch.run.push(Answered { spec, db: self.session.db, at, reply });
-        // Further reads take the lock anew, so that writers get their turn, and a slow command is timed alone.
+        // Release the lock so that writers can run and a slow command is timed separately.
         if pass.is_exact || !is_brief(spec, argv) || scratch.run.len() >= HOLD_READS {
             self.close(&mut pass.run, scratch, requests);
             if self.has_used_turn() {
@@ -253,7 +254,7 @@ impl Connection {
             || self.is_wide_for_room(scratch, held)
             || self.may_serve_others(spec, argv)
             || self.may_bring_indexes(spec);
-        // The client may say something else of its next script.
+        // CLIENT CACHING may differ for the next script.
         let is_noted = is_script && self.session.tracked.is_some();
         if is_noted {
             scratch.submission.batch().set_note_read(self.note_read());
@@ -261,9 +262,8 @@ impl Connection {
         Ok((enough || pass.is_exact || is_noted).then_some(Next::Submit))
     }
 
-    /// Damage that a write would meet on the way to its keys. While the pool has not been found
-    /// whole it is better to look before the write is logged, for one that is logged and cannot be
-    /// applied halts the shard.
+    /// Checks the paths to a write's keys for corruption, until scrubbing has verified the pool.
+    /// This must precede logging, because a logged write that cannot be applied halts the shard.
     pub(super) fn damage_below(
         &self,
         spec: &'static Spec,
@@ -281,7 +281,7 @@ impl Connection {
         found.map(|damage| WireError::Corrupt(damage.to_string()))
     }
 
-    /// Adds a write to the pending batch; returns the bytes that this now holds.
+    /// Adds a write to the pending batch and returns the batch's new size in bytes.
     #[inline(always)]
     fn queue_write(
         &self,
@@ -301,8 +301,8 @@ impl Connection {
         weight_bytes(&batch)
     }
 
-    /// Whether the pending batch, which holds so many bytes, should not be wider where there is
-    /// little room: all of it must find room before any of it frees some.
+    /// Whether the pending batch has reached its limit under low free space: the whole batch must
+    /// fit before any of it frees space.
     #[inline(always)]
     fn is_wide_for_room(&self, scratch: &Scratch, held_bytes: usize) -> bool {
         if !self.replica().is_some_and(|replica| replica.is_room_scarce()) {
@@ -312,7 +312,8 @@ impl Connection {
         writes >= SCARCE_WRITES || held_bytes >= SCARCE_BYTES
     }
 
-    /// Whether later writes may meet indexes that their estimate could not see in the same batch.
+    /// Whether the command may add indexes that the space estimates of later writes in the batch
+    /// would miss.
     #[inline(always)]
     fn may_bring_indexes(&self, spec: &Spec) -> bool {
         let has_indexes = || self.replica().is_none_or(|it| it.read_data().has_derived());
@@ -320,7 +321,7 @@ impl Connection {
             || matches!(spec.id, CommandId::DbMerge | CommandId::DbBranch) && has_indexes()
     }
 
-    /// Whether a write may bring something to clients that wait for its keys.
+    /// Whether a write may unblock clients that are blocked on its keys.
     #[inline(always)]
     fn may_serve_others(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         let Some(replica) = self.replica() else { return false };
@@ -328,8 +329,8 @@ impl Connection {
         !waiters.is_idle() && waiters.may_be_served_by(&replica.read_data(), spec, db, argv)
     }
 
-    /// Whether the reply to the next command of the pending batch is never made. Where data are spread it is,
-    /// for it may say that another shard has to execute the command.
+    /// Whether the next batched command can skip producing its reply. With several shards a muted
+    /// reply is still produced, since it may redirect the command to another shard.
     #[inline(always)]
     pub(super) fn drops_reply(&self, scratch: &mut Scratch) -> bool {
         let is_silent = self.session.is_silent();
@@ -341,7 +342,7 @@ impl Connection {
         is_silent
     }
 
-    /// The pending batch, to be added to.
+    /// Locks the pending batch, starting one if necessary.
     #[inline(always)]
     pub(super) fn open_batch<'s>(&self, scratch: &'s mut Scratch) -> MutexGuard<'s, Batch> {
         let Scratch { submission, pending, .. } = scratch;
@@ -355,7 +356,7 @@ impl Connection {
         batch
     }
 
-    /// Puts a reply that is known already in its place.
+    /// Appends a ready reply, preserving request order.
     pub(super) fn place(&self, scratch: &mut Scratch, write: impl FnOnce(&mut Writer<'_>)) {
         let (proto, silent) = (self.session.proto, self.session.is_silent());
         if scratch.is_busy() {
@@ -366,7 +367,7 @@ impl Connection {
         }
     }
 
-    /// Runs a command of the server's that does not depend on what is pending.
+    /// Runs a server command that does not depend on pending writes.
     fn run_in_place(
         &mut self,
         scratch: &mut Scratch,
@@ -384,7 +385,7 @@ impl Connection {
         let thread = Rc::clone(&self.thread);
         let mut context = self.context(&thread);
         let from = out.len();
-        // Such commands neither close nor wait, so what comes after them is always the next one.
+        // These commands neither close the connection nor wait, so there is no follow-up action.
         let mut run = |out: &mut Vec<u8>| {
             commands::execute(&mut context, spec, argv, out);
         };
@@ -400,7 +401,7 @@ impl Connection {
         note_call(&thread, spec, 0);
     }
 
-    /// Answers a request that is not run at all; `spec` is what it asks for, if there is such a command.
+    /// Rejects a request without executing it. `spec` is its command, if known.
     pub(super) fn refuse(
         &self,
         scratch: &mut Scratch,

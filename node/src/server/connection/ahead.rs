@@ -1,9 +1,9 @@
-//! What a client sends before it takes its replies.
+//! Input buffered while a client is not reading its replies.
 //!
-//! Many clients send all of a pipeline before they read any of it. Once its replies fill the buffers
-//! of both sockets, neither end would move. So whoever waits for a client to take replies also takes
-//! what it sends, as it comes, and leaves it until its turn has come: as much as one request may have,
-//! and all clients together [`AHEAD_BYTES_MAX`]. Beyond that a client must take replies first.
+//! Many clients send a whole pipeline before reading any reply, which would deadlock once both
+//! socket buffers are full. While waiting to send, the connection therefore keeps receiving into a
+//! backlog, up to the request size limit per client and [`AHEAD_BYTES_MAX`] in total. Beyond that,
+//! backpressure applies until the client reads.
 
 use std::io;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use bytes::{Buf, BytesMut};
 
 use super::READ_BYTES;
 
-/// What clients may have sent ahead, all together.
+/// Limit on the backlogs of all clients together.
 const AHEAD_BYTES_MAX: u64 = 1 << 30;
 
-/// How much that is.
+/// The total bytes in all backlogs.
 pub type SentAhead = Arc<AtomicU64>;
 
-/// What one client has sent ahead.
+/// One client's buffered input.
 pub(super) struct Backlog {
     bytes: BytesMut,
     all: SentAhead,
@@ -34,12 +34,12 @@ impl Backlog {
         self.bytes.len()
     }
 
-    /// Whether more may be taken in.
+    /// Whether the backlog is below both `most` and the global limit.
     pub(super) fn has_room(&self, most: usize) -> bool {
         self.len() < most && self.all.load(Ordering::Relaxed) < AHEAD_BYTES_MAX
     }
 
-    /// Takes in what `read` appends; returns how much that was.
+    /// Appends input through `read` and returns the number of bytes received.
     pub(super) fn fill(
         &mut self,
         read: impl FnOnce(&mut BytesMut) -> io::Result<usize>,
@@ -50,7 +50,7 @@ impl Backlog {
         Ok(received)
     }
 
-    /// Moves the first bytes to `input`, as many as there is room for; false when there are none.
+    /// Moves as many bytes as fit into `input`. Returns false if the backlog is empty.
     pub(super) fn take(&mut self, input: &mut Vec<u8>) -> bool {
         if self.len() == 0 {
             return false;
@@ -61,7 +61,7 @@ impl Backlog {
         true
     }
 
-    /// Lets go of the first bytes.
+    /// Discards the first `some` bytes.
     fn advance(&mut self, some: usize) {
         self.bytes.advance(some);
         self.all.fetch_sub(some as u64, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Commands that may wait and need not, for what they ask for is there: one more write of their connection.
+//! Fast path for blocking commands whose data is already available: they run as ordinary writes.
 
 use std::sync::atomic::Ordering;
 
@@ -14,8 +14,8 @@ use crate::server::connection::thread::Scratch;
 use crate::shard::batch::Ran;
 
 impl Connection {
-    /// Answers the command at `at`, which is tried as `attempt` says, and those behind it that are just the same, as
-    /// many as find something; returns how many that were. Nothing may be pending.
+    /// Executes the command at `at` and any identical ones after it in their non-blocking form,
+    /// `attempt`. Returns how many found data and were answered. No batch may be pending.
     pub(super) async fn answer_at_once(
         &mut self,
         scratch: &mut Scratch,
@@ -28,7 +28,7 @@ impl Connection {
             return Ok(0);
         }
         let argv = requests.argv(at);
-        // Where one of them finds nothing, none behind it does: whatever they ask for is the same.
+        // The commands are identical, so once one finds nothing, so do the rest.
         let is_same = |next: &usize| {
             !requests.is_named(at) && requests.whole(*next).iter().eq(requests.whole(at).iter())
         };
@@ -56,7 +56,7 @@ impl Connection {
             self.thread.stats.count_effects(&batch.take_replies(&mut replies));
             (replies, is_elsewhere, rest, nanos)
         };
-        // Another leader may have executed them, and keeps what is long.
+        // If another leader executed them, fetch the remainder of large replies from it.
         self.current().fetch_all(rest, &mut replies).await.map_err(|_| Gone)?;
         if is_elsewhere {
             return Ok(0);
@@ -80,10 +80,10 @@ impl Connection {
         Ok(answered)
     }
 
-    /// Whether this node leads the shard, and has what is asked for.
+    /// Whether this node leads the shard and the data is available.
     fn finds_at_once(&self, attempt: &Attempt) -> bool {
         let Some(replica) = self.replica().filter(|replica| replica.leads()) else { return false };
-        // While the pool has not been found whole, damage is looked for first.
+        // Until the pool is verified, use the slow path, which checks for corruption.
         let is_plain = !self.session.is_silent()
             && self.thread.shared.scrubbing.trusted.load(Ordering::Relaxed);
         let op = OpRef::decode(&attempt.op).ok();

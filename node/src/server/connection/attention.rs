@@ -1,5 +1,4 @@
-//! What others have to do with a client's commands: whoever keeps what it reads is told of changes, who
-//! monitors is shown them, and CLIENT PAUSE has them wait. Most of the time nobody has.
+//! Per-command hooks for CLIENT TRACKING, MONITOR and CLIENT PAUSE. Usually none is active.
 
 use std::sync::Arc;
 
@@ -15,13 +14,13 @@ use crate::server::messages::tracking::{Mode, Tracker};
 use crate::shard::batch::NoteRead;
 
 impl Connection {
-    /// Whether anything of this is to be done for the commands that follow.
+    /// Whether any hook is active.
     pub(super) fn is_attended(&self) -> bool {
         let shared = &self.thread.shared;
         self.session.tracked.is_some() || shared.monitors.has_some() || shared.pause.is_on()
     }
 
-    /// Who keeps what the next command reads: this client, or nobody.
+    /// Returns the client's tracker if the next command's reads are tracked.
     fn keeper(&self) -> Option<&Arc<Tracker>> {
         let tracker = &self.session.tracked.as_ref()?.tracker;
         let said = self.session.has_said_caching();
@@ -34,13 +33,13 @@ impl Connection {
         keeps.then_some(tracker)
     }
 
-    /// Takes note of the keys that a command is about to read, if the client keeps them. It must come
-    /// before the command is sent to whoever leads: a change behind it is told then.
+    /// Tracks the keys that a command is about to read. Must be called before the command is sent
+    /// to the leader, so that no later change is missed.
     pub(super) fn remember_keys(&self, spec: &'static Spec, argv: Argv<'_>) {
         let Some(tracker) = self.keeper() else { return };
         let reads = match spec.answered_by {
             AnsweredBy::Read => true,
-            // Another node may execute it, or it is staged first, and nobody says what it reads: most likely these.
+            // A forwarded or staged script does not report its reads, so track its declared keys.
             AnsweredBy::Script => {
                 !self.replica().is_some_and(|replica| replica.is_alone())
                     || staging::is_too_long(argv)
@@ -56,7 +55,7 @@ impl Connection {
         }
     }
 
-    /// What takes note of the keys that the next scripts are about to read, if the client keeps them.
+    /// Returns a callback that tracks the keys read by the next scripts, if tracking applies.
     pub(super) fn note_read(&self) -> Option<NoteRead> {
         let (shared, tracker) = (Arc::clone(&self.thread.shared), Arc::clone(self.keeper()?));
         Some(NoteRead(Arc::new(move |spec, argv| {
@@ -64,8 +63,8 @@ impl Connection {
         })))
     }
 
-    /// Has a client that keeps what it reads told of all changes that were answered before it sent what is to
-    /// be answered now: it may have heard of them otherwise.
+    /// Sends a tracking client the invalidations for all changes acknowledged before its current
+    /// request, since it may have learned of them out of band.
     pub(super) async fn hear_of_changes(&self) -> Result<(), Gone> {
         if let Some(tracked) = &self.session.tracked {
             let shared = &self.thread.shared;
@@ -75,7 +74,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Shows a command to those who monitor.
+    /// Feeds a command to MONITOR clients.
     pub(super) fn show(&self, spec: &'static Spec, argv: Argv<'_>) {
         self.show_in(self.session.db, spec, argv);
     }
@@ -88,7 +87,7 @@ impl Connection {
         }
     }
 
-    /// The same for all commands of a transaction that is about to be executed.
+    /// Runs the tracking and MONITOR hooks for a transaction that is about to execute.
     pub(super) fn attend_queue(&self) {
         let queue = self.session.queue.as_deref().filter(|queue| !queue.has_failed());
         let Some(queue) = queue.filter(|_| self.is_attended()) else { return };
@@ -97,7 +96,7 @@ impl Connection {
             if spec.answered_by == AnsweredBy::Server {
                 requests.next().into_iter().for_each(|argv| self.show(spec, argv));
             } else if let Some(op) = ops.next() {
-                // A script that is executed for somebody stands within another operation.
+                // A restricted user's script is wrapped in another operation.
                 let within = op.argv().get(2).filter(|_| op.command == CommandId::InternalAs);
                 let op =
                     within.and_then(|script| operations(script).flatten().next()).unwrap_or(op);
@@ -107,7 +106,7 @@ impl Connection {
         }
     }
 
-    /// Whether what a command does may have to be known to replicas.
+    /// Whether a command may have replicated effects.
     fn may_replicate(&self, spec: &Spec, argv: Argv<'_>) -> bool {
         match spec.id {
             CommandId::Exec => {
@@ -118,13 +117,13 @@ impl Connection {
         }
     }
 
-    /// Whether CLIENT PAUSE has a command wait.
+    /// Whether CLIENT PAUSE applies to a command.
     pub(super) fn is_paused(&self, spec: &Spec, argv: Argv<'_>) -> bool {
         let pause = &self.thread.shared.pause;
         pause.is_on() && pause.concerns(self.may_replicate(spec, argv))
     }
 
-    /// Waits until a command need not wait any more.
+    /// Waits until the pause no longer applies to a command.
     pub(super) async fn wait_for_pause(&self, spec: &Spec, argv: Argv<'_>) -> Result<(), Gone> {
         let writes = self.may_replicate(spec, argv);
         self.client.set_paused(true);

@@ -1,7 +1,7 @@
-//! Commands that wait until there is something for them: BLPOP and its kin.
+//! Blocking commands such as BLPOP.
 //!
-//! While a client waits it holds no buffers of its thread: its request has been read, and what it sends
-//! meanwhile is received ahead.
+//! A blocked client holds none of its thread's buffers: its request has been parsed, and further
+//! input goes to its backlog.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -27,13 +27,13 @@ use crate::server::connection::thread::Scratch;
 use crate::server::row;
 use crate::shard::batch::Ran;
 
-/// Between two attempts at shards neither of which has the keys, at first and at most.
+/// Initial and maximum backoff while the keys are migrating between shards.
 const PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// Longer than anybody waits, and short enough to be added to a moment.
+/// Effectively forever, but safe to add to an `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A command that is to be waited for.
+/// A pending blocking command.
 pub(super) struct Blocked {
     spec: &'static Spec,
     attempt: Attempt,
@@ -42,23 +42,23 @@ pub(super) struct Blocked {
     since: Instant,
 }
 
-/// Why a client waits no longer though nothing has come.
+/// Why a blocked client stopped waiting without a result.
 pub(super) enum Interrupt {
-    /// As long as it wanted to.
+    /// The timeout expired.
     TimedOut,
-    /// Another client said so.
+    /// CLIENT UNBLOCK.
     Unblocked(Unblock),
-    /// Its user may not do that any more.
+    /// The user lost permission.
     Denied(WireError),
-    /// It is gone, or the node stops.
+    /// The client disconnected, or the node is shutting down.
     Gone,
-    /// A message could not be sent to its end: nothing may follow it.
+    /// A push message was only partly sent, so nothing may follow it.
     Cut,
 }
 
 impl Connection {
-    /// Begins a command that may wait. If it is the last that has been received, the wait is left to
-    /// [`Connection::wait_if_blocked`], when nobody holds the thread's buffers any more.
+    /// Starts a blocking command. If it is the last request received, the wait is deferred to
+    /// [`Connection::wait_if_blocked`], after the thread's buffers are released.
     pub(super) async fn block(
         &mut self,
         scratch: &mut Scratch,
@@ -74,7 +74,7 @@ impl Connection {
         let attempt = match attempt {
             Ok(attempt) => attempt,
             Err(refusal) => {
-                // It was begun, as far as Redis counts.
+                // Redis counts this as a failed call, not a rejected one.
                 self.refuse(scratch, None, &refusal);
                 note_call(&self.thread, spec, 0);
                 self.thread.stats.command_failed(row(spec));
@@ -94,11 +94,11 @@ impl Connection {
         self.wait_if_blocked().await
     }
 
-    /// Waits for what the last command asked for, and answers it.
+    /// Waits for the pending blocking command, if any, and sends its reply.
     pub(super) async fn wait_if_blocked(&mut self) -> Result<(), Gone> {
         let Some(blocked) = self.blocked.take() else { return Ok(()) };
         let Blocked { spec, attempt, is_silent, since } = blocked;
-        // As it is now, for CLIENT LIST.
+        // Publish the current state for CLIENT LIST.
         self.note_activity(since);
         let Attempt { op, longest, shape } = attempt;
         let proto = self.session.proto;
@@ -118,7 +118,8 @@ impl Connection {
                 Ok(Err(refusal)) => break (Ok(Waited::Refused(refusal.text().into_owned())), None),
                 _ => break (Ok(Waited::Refused(on_the_move().text().into_owned())), None),
             }
-            // They may be in neither for a moment, and each try takes an entry of the log.
+            // Back off: the keys may briefly be in neither shard, and each attempt costs a log
+            // entry.
             tokio::time::sleep(pause).await;
             (op, pause) = (awaited, PAUSE_MAX.min(pause * 2));
         };
@@ -145,10 +146,10 @@ impl Connection {
                 return Err(Gone);
             }
         }
-        // What it waited for does not count as work.
+        // Time spent blocked does not count as execution time.
         let worked = waits_from.get().unwrap_or_else(clock::now).saturating_duration_since(since);
         let nanos = u64::try_from(worked.as_nanos()).unwrap_or(u64::MAX);
-        // Nobody times a hand-over, which takes about a nanosecond for each byte.
+        // Deliveries are not timed; estimate one nanosecond per byte.
         self.charge(out.len() as u64);
         note_call(&self.thread, spec, nanos);
         note_failure(&self.thread, spec, &out);
@@ -163,13 +164,13 @@ impl Connection {
             out.clear();
         }
         if self.session.tracked.is_some() {
-            // Notices of keys that changed while the client waited come before the reply.
+            // Invalidations from while the client was blocked precede the reply.
             Box::pin(self.hear_of_changes()).await?;
         }
         self.socket.flush(&mut out).await
     }
 
-    /// Waits in the line of the shard that this connection's commands go to. `waits_from` is when it began to.
+    /// Waits in the current shard's wait queue. Sets `waits_from` when the wait begins.
     async fn wait_at(
         &self,
         op: Vec<u8>,
@@ -199,7 +200,7 @@ impl Connection {
         match early.await.unwrap_or(Err(Interrupt::Cut)) {
             Ok(waited) => (waited, None),
             Err(Interrupt::Cut) if is_over.get() => (Ok(Waited::Left), Some(Interrupt::Cut)),
-            // Something may be on its way to it: then it gets that.
+            // A delivery may already be in flight; if so, the client still gets it.
             Err(interrupt) => {
                 leaves.store(true, Ordering::Relaxed);
                 (waiting.await, Some(interrupt))
@@ -213,11 +214,12 @@ impl Connection {
         }
     }
 
-    /// Waits until the client has waited for `longest`, is told to wait no longer, or is gone.
+    /// Resolves when the timeout `longest` expires, or the client is unblocked, denied or
+    /// disconnected.
     pub(super) async fn interrupted(&self, longest: Option<Duration>) -> Interrupt {
         let mut over = pin!(tokio::time::sleep(longest.unwrap_or(LONGEST).min(LONGEST)));
         std::future::poll_fn(|cx| {
-            // So that its end is noticed; what else it sends has its turn later.
+            // Keep reading to detect a disconnect; further requests are buffered.
             self.socket.receive_ahead(cx);
             if self.socket.has_gone() || self.thread.shared.stop.has_begun() {
                 return Poll::Ready(Interrupt::Gone);
@@ -236,7 +238,7 @@ impl Connection {
     }
 }
 
-/// What a blocking command asks for.
+/// Parses a blocking command into its non-blocking form.
 pub(super) fn attempt_of(
     spec: &'static Spec,
     db: u64,

@@ -1,4 +1,4 @@
-//! Decides what becomes of a request: whether its client may ask for it, and whether it is executed here and now.
+//! Classifies a request: whether it is permitted, and whether it can execute inline.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,53 +24,54 @@ use crate::server::acl::selector::{Denied, denied_text};
 use crate::server::acl::user::User;
 use crate::server::commands;
 
-/// Between two warnings that clients send HTTP: whoever does could fill the log with them.
+/// Minimum interval between warnings about HTTP requests, so that a client cannot flood the log.
 const HTTP_WARNING_MS: u64 = 60_000;
 
-/// What [`Connection::advance`] stopped for.
+/// The asynchronous step that [`Connection::advance`] needs next.
 pub(super) enum Next {
     /// All requests of the batch have run or are pending.
     Done,
-    /// The pending batch is to be submitted, then go on.
+    /// Submit the pending batch, then continue.
     Submit,
-    /// A command of several shards.
+    /// A multi-shard command.
     FanOut(&'static Spec, Target),
-    /// Replies are to be sent, then go on.
+    /// Flush replies, then continue.
     Flush,
-    /// A command of the server's that needs everything before it answered.
+    /// A server command that needs all earlier requests to finish first.
     Server(&'static Spec),
-    /// A command that may wait until there is something for it.
+    /// A blocking command.
     Block(&'static Spec),
     /// A write whose arguments are too long for one log record.
     Stage(&'static Spec),
-    /// A delete that has no room as one operation.
+    /// A delete that must be split because it does not fit as one operation.
     Part(&'static Spec),
     /// A read that may take long and must not hold the lock meanwhile.
     PinnedRead(&'static Spec),
-    /// A command that CLIENT PAUSE has wait.
+    /// A command suspended by CLIENT PAUSE.
     Pause(&'static Spec),
-    /// The log is to learn that the request at hand uses its database; then go on.
+    /// Log the current request's database access, then continue.
     LogUses,
-    /// RESTORE with a value of a newer server: it is to be had in an older form first.
+    /// RESTORE with a payload from a newer server, which must first be converted to an older
+    /// format.
     Newer,
-    /// The request at hand is for all shards, and this node may not know all of them; then go on.
+    /// Refresh the shard map, since the request needs all shards, then continue.
     RefreshMap(&'static Spec),
-    /// The request at hand needs numbers that have to be asked for.
+    /// Resolve the request's database names.
     Find(Sought),
-    /// The request at hand has a name that no operation can carry: the log is to note that it was begun.
+    /// The request has a CAIRN.ONCE id that no operation can carry: log that it was started.
     Claim(&'static Spec),
-    /// These words are to be run in the place of the request at hand.
+    /// Run this command instead of the current request.
     Instead(Vec<Vec<u8>>),
-    /// A line of HTTP: nothing behind it is to be executed.
+    /// An HTTP request line: execute nothing after it.
     Http,
 }
 
-/// The names that a request waits for.
+/// The database names that must be resolved for a request.
 #[derive(Clone, Copy)]
 pub(super) enum Sought {
-    /// Those in its user's rules.
+    /// The names in the user's rules.
     User,
-    /// The database or the snapshot behind CAIRN.IN.
+    /// The database or snapshot given to CAIRN.IN.
     Prefix,
     /// The databases among the arguments of this command.
     Arguments(&'static Spec),
@@ -78,7 +79,7 @@ pub(super) enum Sought {
 
 /// Why a request is neither answered nor added to the pending batch.
 pub(super) enum Detour {
-    /// Something else comes first, and the request stays at hand.
+    /// Another step must come first; the request is not consumed.
     Stop(Next),
     /// It waits for EXEC.
     Queue(&'static Spec),
@@ -92,8 +93,8 @@ impl From<Next> for Detour {
 }
 
 impl Connection {
-    /// The row of a request that is to be executed now, and its shard if that is not the current one. A look ahead
-    /// may have made the row `known`.
+    /// Returns the spec of a request that can execute now, and its shard if that is not the current
+    /// one. `known` is the spec if lookahead has already resolved it.
     #[inline]
     pub(super) fn classify(
         &mut self,
@@ -142,7 +143,7 @@ impl Connection {
         if self.session.is_restricted
             && let Some(home) = self.session.user.home()
             && let Some(words) = databases::from_home(home, spec.id, argv)
-            // An older build knows no KEEPRULES.
+            // Older builds do not support KEEPRULES.
             && (spec.id != CommandId::DbForget || self.thread.shared.first_replica().all_have_fourth_engine())
         {
             return Err(Next::Instead(words).into());
@@ -153,7 +154,7 @@ impl Connection {
         if has_newer_value(spec, argv) {
             return Err(Next::Newer.into());
         }
-        // A client of Redis Cluster cannot know where the database of CAIRN.IN lies.
+        // A Redis Cluster client cannot know which shard has the database of CAIRN.IN.
         if self.session.is_direct
             && self.session.selected.is_none()
             && let Some(elsewhere) = self.redirect(spec, argv)
@@ -187,7 +188,8 @@ impl Connection {
     #[cold]
     fn may_have_old_map(&self, spec: &Spec) -> bool {
         let is_read = spec.answered_by == AnsweredBy::Read;
-        // Over shards, a census of the slots shows what is missing. Any other database is whole on one shard.
+        // Multi-shard reads detect a missing shard by checking slot coverage. Databases other than
+        // 0 are on a single shard.
         let is_checked = is_read
             && (self.table.is_some() && spec.shards != Shards::All(Merge::Any)
                 || self.session.db != 0
@@ -197,7 +199,7 @@ impl Connection {
             && !self.thread.shared.first_replica().is_alone()
     }
 
-    /// Refuses a request for where its keys lie. An EXEC ends its transaction all the same.
+    /// Rejects a request because of its keys' location. A rejected EXEC still ends its transaction.
     fn misplaced(&mut self, spec: &'static Spec, refusal: WireError) -> Detour {
         if spec.id == CommandId::Exec {
             self.session.queue = None;
@@ -206,7 +208,7 @@ impl Connection {
         Detour::Refuse(Some(spec), refusal)
     }
 
-    /// The row that answers a request, if this session may ask for it.
+    /// Resolves a request's command and checks that this session may run it.
     fn admit(
         &self,
         resolved: Option<&'static Spec>,
@@ -233,7 +235,7 @@ impl Connection {
         Ok(spec)
     }
 
-    /// Whether all members of the cluster know a command, and its database.
+    /// Checks that all cluster members support a command and its database.
     #[inline(always)]
     pub(super) fn check_version(
         &self,
@@ -251,7 +253,7 @@ impl Connection {
         }
     }
 
-    /// Whether a user may execute a command of this session's client; a denial is noted.
+    /// Checks `user`'s permissions for a command, and records a denial.
     pub(super) fn check_permission(
         &self,
         user: &User,
@@ -262,7 +264,7 @@ impl Connection {
         user.check(spec, db, argv).map_err(|denied| self.deny(user, denied, spec, argv))
     }
 
-    /// Notes a denial, and returns the error that tells of it.
+    /// Counts and logs a denial, and returns its error.
     pub(super) fn deny(
         &self,
         user: &User,
@@ -290,10 +292,10 @@ impl Connection {
         WireError::NoPerm(denied_text(denied, user.name(), spec, argv, false))
     }
 
-    /// Whether the client may still wait for what it waits for, by what its user may do now.
+    /// Rechecks the pending blocking command against the user's current permissions.
     pub(super) fn judge_again(&self) -> Result<(), WireError> {
         let (name, settings) = (self.session.user.name(), self.thread.settings());
-        // The connection of one who is gone is about to be closed.
+        // A deleted user has no permissions; its connection is about to be closed.
         let gone = || Arc::new(User::new(name));
         let user = self.thread.shared.acl.user(name, &settings).unwrap_or_else(gone);
         let user = user.after(&self.session.user);
@@ -308,7 +310,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Says, once a minute at most, that somebody has sent HTTP.
+    /// Warns, at most once a minute, that a client sent HTTP.
     pub(super) fn warn_of_http(&self) {
         let told = &self.thread.shared.http_told_ms;
         let (now_ms, last_ms) = (clock::wall_ms(), told.load(Ordering::Relaxed));

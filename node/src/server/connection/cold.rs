@@ -1,4 +1,4 @@
-//! Fetches the pages for a connection's requests, where the pools are larger than memory.
+//! Prefetches the pages for a connection's requests when the pools are larger than memory.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::shard::paging::Wanted;
 use crate::shard::replica::Replica;
 
 impl Connection {
-    /// Returns once the pages are in memory that these requests will need on this node.
+    /// Loads the pages that these requests will need on this node.
     pub(super) async fn fetch_pages(&mut self, requests: Requests<'_>) {
         if !self.session.authenticated {
             return;
@@ -26,7 +26,7 @@ impl Connection {
             if spec.id == CommandId::Select {
                 break;
             }
-            // A refusal that waited for the disk would tell that the key exists.
+            // Waiting for the disk before a denial would leak that the key exists.
             if self.session.is_restricted && self.session.user.check(spec, db, argv).is_err() {
                 continue;
             }

@@ -1,8 +1,7 @@
-//! Clients of Redis Cluster come by the direct port, and are told to go to the node that leads the shard of their
-//! keys.
+//! Redirects Redis Cluster clients on the direct port to the leader of their keys' shard.
 //!
-//! They are sent on only to a node that is known to be reached there. While nobody leads a shard, or its keys are
-//! on their way to another, their commands go the way that those of other clients go, and wait for as long.
+//! A client is redirected only to a node whose direct address is known. While a shard has no leader
+//! or its keys are migrating, commands are routed, and wait, like those of other clients.
 
 use std::time::Duration;
 
@@ -19,15 +18,16 @@ use crate::routing::several::PAUSE;
 use crate::routing::{Way, target};
 use crate::server::stats::topology::address_of;
 
-/// As Redis Cluster says it: there is no other database to go to.
+/// Redis Cluster's wording, without the advice to use another database.
 const CROSS_SLOT: WireError =
     WireError::Static("CROSSSLOT Keys in request don't hash to the same slot");
 
-/// For so long a client that asks where the slots lie waits for a shard that nobody leads.
+/// How long a topology request waits for leaderless shards.
 const LED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Connection {
-    /// What a client of Redis Cluster is told instead of having a command executed.
+    /// Returns the redirect or error that a Redis Cluster client gets instead of executing a
+    /// command.
     pub(super) fn redirect(&self, spec: &'static Spec, argv: Argv<'_>) -> Option<WireError> {
         let db = self.session.db;
         if let Some(refusal) = refusal(spec, argv).filter(|_| db == 0) {
@@ -44,7 +44,7 @@ impl Connection {
         }
         let mut slots = keys_of(spec, argv).map(|at| slot_of(&argv[at]));
         let slot = slots.next()?;
-        // A home lies whole on one shard.
+        // A home is entirely on one shard.
         if db == 0 && slots.any(|other| other != slot) {
             return Some(CROSS_SLOT);
         }
@@ -55,7 +55,7 @@ impl Connection {
         if let Some(replica) = way.replica() {
             let may_stay = match spec.answered_by {
                 AnsweredBy::Read => replica.is_filled(),
-                // A script that only reads is executed where the shard is led, and need not be sent there.
+                // A read-only script runs on the leader, but the client need not be redirected.
                 _ => spec.flags.contains(Flags::READONLY),
             };
             if replica.leads() || self.session.readonly && may_stay {
@@ -70,7 +70,7 @@ impl Connection {
         Some(WireError::Moved { slot, address: format!("{host}:{port}") })
     }
 
-    /// Whether a command is answered with who leads which slots.
+    /// Whether a command reports the slot topology.
     pub(super) fn asks_for_slots(&self, spec: &'static Spec) -> bool {
         match spec.id {
             CommandId::ClusterSlots | CommandId::ClusterShards => {
@@ -81,7 +81,7 @@ impl Connection {
         }
     }
 
-    /// Waits a while until somebody leads each shard, so that no client learns of a cluster with holes.
+    /// Waits briefly for every shard to have a leader, so that clients do not see uncovered slots.
     pub(super) async fn await_leaders(&self) {
         let (start, shared) = (clock::now(), &self.thread.shared);
         // A leader is known a moment before its direct port is.
@@ -99,7 +99,7 @@ impl Connection {
     }
 }
 
-/// What Redis Cluster, which has one database, does not do.
+/// Rejects multi-database commands, as Redis Cluster does.
 fn refusal(spec: &'static Spec, argv: Argv<'_>) -> Option<WireError> {
     let text = match spec.id {
         CommandId::Move => "ERR MOVE is not allowed in cluster mode",

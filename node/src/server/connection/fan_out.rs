@@ -1,4 +1,4 @@
-//! Commands that several shards have a part in, as a client's connection answers them.
+//! Execution of multi-shard commands for a client connection.
 
 use cairn_protocol::command::spec::Merge;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec};
@@ -15,7 +15,7 @@ use crate::server::connection::thread::Scratch;
 use crate::shard::batch::{Batch, Ran};
 
 impl Connection {
-    /// Executes a command that several shards have a part in.
+    /// Executes a multi-shard command.
     pub(super) async fn fan_out(
         &mut self,
         scratch: &mut Scratch,
@@ -58,7 +58,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Learns of shards that this node has missed. False if the request has been refused instead.
+    /// Refreshes the shard map. Returns false if the request was rejected instead.
     pub(super) async fn refresh_map(&mut self, scratch: &mut Scratch, spec: &'static Spec) -> bool {
         let start = clock::now();
         // Other commands can do without the first shard. A change of functions cannot, and must not leave a shard out.
@@ -87,7 +87,7 @@ impl Connection {
             && shared.first_replica().all_have_fourth_engine()
     }
 
-    /// Asks several shards for this client.
+    /// Returns a multi-shard executor for this session.
     pub(super) fn asker(&self) -> Asker<'_> {
         Asker {
             shards: &self.thread.shared.shards,
@@ -102,7 +102,7 @@ impl Connection {
         }
     }
 
-    /// Has a shard execute what `fill` puts into a batch.
+    /// Executes the batch built by `fill` on one shard.
     pub(super) async fn ask(
         &self,
         way: &Way,
@@ -111,7 +111,7 @@ impl Connection {
         self.asker().ask(way, fill).await.map_err(|_| Gone)
     }
 
-    /// A reply in the protocol that the client speaks.
+    /// Encodes a reply in the client's protocol.
     pub(super) fn written(&self, write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
         let mut reply = Vec::new();
         write(&mut Writer::new(&mut reply, self.session.proto));

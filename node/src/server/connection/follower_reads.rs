@@ -1,5 +1,6 @@
-//! Requests that only read keys are answered in place at a follower, too, once its leaders have been asked. Any other
-//! read takes the router's way to [the same end](crate::routing::follower_reads).
+//! Inline follower reads: a pipeline of plain key reads is served locally after fetching read
+//! indexes from the leaders. Other reads use [the router's
+//! equivalent](crate::routing::follower_reads).
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::shard::batch::is_long;
 use crate::shard::replica::Replica;
 
 impl Connection {
-    /// Whether this node can answer all requests from `from` on after some questions, which it puts into `scratch`.
+    /// Whether read indexes would let this node serve all requests from `from` on. If so, queues
+    /// the read index requests in `scratch`.
     #[inline]
     pub(super) fn needs_read_indexes(
         &mut self,
@@ -26,7 +28,8 @@ impl Connection {
         let (shared, session) = (&self.thread.shared, &self.session);
         let first = shared.first_replica();
         let leads_all = first.is_alone() || first.leads() && !shared.shards.is_spread();
-        // A tracked key must be remembered before the question: its change may be told by another node.
+        // A tracked key must be registered before the read index request, since another node may
+        // report its change.
         let is_plain =
             session.authenticated && session.queue.is_none() && session.tracked.is_none();
         if leads_all || !is_plain || session.readonly || session.is_direct || scratch.is_busy() {
@@ -74,7 +77,7 @@ impl Connection {
         table.way(table.holder(unit))?.replica()
     }
 
-    /// Whether the log is to learn of a read of the selected database.
+    /// Whether the leader must serve the read, so that the database access is logged.
     fn leaves_use_to_leader(&self, now_ms: impl Fn(&Replica) -> Option<u64>) -> bool {
         let db = self.session.db;
         let is_due = |replica: &Arc<Replica>| {
@@ -83,7 +86,7 @@ impl Connection {
         db != 0 && self.replica_of(Unit::of(db, b"")).is_none_or(is_due)
     }
 
-    /// Waits for the answers to those questions.
+    /// Fetches the queued read indexes.
     pub(super) async fn ask_read_indexes(&self, scratch: &mut Scratch) {
         scratch.read_indexes.ask().await;
         if self.leaves_use_to_leader(|replica| scratch.read_indexes.now_ms(replica)) {

@@ -1,10 +1,9 @@
-//! Sending a long string as it lies in the pool.
+//! Zero-copy replies for large strings.
 //!
-//! The kernel copies from the pool's pages into the socket, nobody else copies anything; under TLS they
-//! are encrypted from there. The pin under which the string was found keeps those bytes, and with them all
-//! that has died since from being used again; so once a second it is exchanged for a new one. That does
-//! not do when the key has another value by then: what is left to send is copied out of the pool instead,
-//! as far as [`CopiedOut`] allows, and the client that is too slow for that is closed.
+//! The kernel copies straight from the pool's pages into the socket; with TLS they are encrypted
+//! from there. A pin protects those bytes, but also prevents reuse of every block freed since, so
+//! it is renewed once a second. If the key's value has changed by then, the remainder is copied out
+//! of the pool within the [`CopiedOut`] budget. If that is exhausted, the client is closed.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -23,11 +22,11 @@ use crate::shard::pinned_read::{HOLD, PinnedRead};
 
 /// Bytes of a string that are handed to the kernel at once.
 const PART_BYTES: u64 = 1 << 20;
-/// Pieces that these lie in at most, with what is before them and behind.
+/// Maximum number of I/O slices per write, including the prefix and terminator.
 const PIECES: usize = 72;
 /// The end of the reply.
 pub(super) const END: &[u8] = b"\r\n";
-/// Copies of replies that all connections may hold together: of one longest string.
+/// Budget for copied replies across all connections: one maximum-size string.
 const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
 
 /// How many bytes of replies have been copied out of the pool because their clients are slow.
@@ -35,7 +34,7 @@ const COPIED_OUT_BYTES_MAX: u64 = 512 << 20;
 pub struct CopiedOut(AtomicU64);
 
 impl CopiedOut {
-    /// Room for `bytes`, until it is dropped; None when there is not so much.
+    /// Reserves `bytes` until the result is dropped. Returns `None` if the budget is exhausted.
     fn take(&self, bytes: u64) -> Option<Room<'_>> {
         let add = |held: u64| Some(held + bytes).filter(|held| *held <= COPIED_OUT_BYTES_MAX);
         let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -54,7 +53,7 @@ impl Drop for Room<'_> {
     }
 }
 
-/// A reply that waits as a copy for its client to take what is before it.
+/// A copied reply, waiting for the client to read the earlier ones.
 #[derive(Default)]
 pub(super) struct Copied<'a> {
     pub(super) bytes: Vec<u8>,
@@ -67,11 +66,11 @@ impl<'a> Copied<'a> {
     }
 }
 
-/// A reply on its way: `before`, the bytes lent, [`END`].
+/// A reply being sent: `before`, the borrowed bytes, then [`END`].
 pub(super) struct Reply {
     before: Vec<u8>,
     lent: Lent,
-    /// How much of all that has been sent.
+    /// Total bytes sent so far.
     sent: u64,
 }
 
@@ -88,7 +87,7 @@ impl Reply {
         self.lent_end() + END.len() as u64 - self.sent
     }
 
-    /// Hands what is to be sent next to `sink`: all of it, or about `most` bytes.
+    /// Passes the next slices to `sink`, up to about `most` bytes.
     fn next<'b>(
         &'b self,
         read: &'b PinnedRead,
@@ -110,7 +109,7 @@ impl Reply {
 }
 
 impl Socket {
-    /// Sends what is in `out`, the bytes that `read` was lent, and the end of the line.
+    /// Sends `out`, the bytes borrowed from the pool, and the terminator.
     pub(super) async fn send_lent(
         &self,
         out: &mut Vec<u8>,
@@ -126,11 +125,11 @@ impl Socket {
             match self.send_part(&parts, &read) {
                 Ok(sent) => parts.sent += sent as u64,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    // How long it has taken nothing counts, so only a change is one.
+                    // Only progress resets the stall timer.
                     if self.client.waiting_bytes() != parts.left() {
                         self.client.note_output(clock::now(), parts.left() as usize);
                     }
-                    // Whether it may go on or has waited too long shows below.
+                    // A timeout is handled below.
                     if let Ok(closed) = timeout_at(until.into(), self.writable()).await {
                         closed?;
                     }
@@ -169,13 +168,13 @@ impl Socket {
         self.stream.try_write_vectored(&slices[..count])
     }
 
-    /// Sends the rest from a copy, so that the pool's bytes are held no longer.
+    /// Sends the rest from a copy, releasing the pin.
     async fn send_copied(&self, parts: Reply, read: Arc<PinnedRead>) -> Result<(), Gone> {
         let (rest, _room) = self.copy(parts, read).await?;
         self.send(&rest).await
     }
 
-    /// What is left of a reply as a copy, so that the pool's bytes are held no longer.
+    /// Copies the rest of a reply, releasing the pin.
     pub(super) async fn copy(
         &self,
         parts: Reply,
@@ -183,7 +182,7 @@ impl Socket {
     ) -> Result<(Vec<u8>, Room<'_>), Gone> {
         let left = parts.left();
         let room = self.room_for_copy(left)?;
-        // Copying much takes a while: on a thread of its own, as other long reads.
+        // A large copy is slow, so run it on a blocking thread.
         let copy = move || {
             let mut rest = Vec::with_capacity(left as usize);
             let all = parts.next(&read, u64::MAX, |piece| rest.extend_from_slice(piece));
@@ -197,8 +196,7 @@ impl Socket {
         Ok((rest, room))
     }
 
-    /// Room for so many bytes of replies that were copied because their client is slow; without it
-    /// the client is closed.
+    /// Reserves budget for copying a slow client's reply. Closes the client if none is left.
     pub(super) fn room_for_copy(&self, bytes: u64) -> Result<Room<'_>, Gone> {
         self.thread.shared.copied_out.take(bytes).ok_or_else(|| {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
@@ -211,7 +209,7 @@ impl Socket {
         })
     }
 
-    /// A reply that cannot be finished: it was found whole when it was begun.
+    /// Reports corruption found in the middle of a reply, which cannot be completed.
     fn damaged(&self, damage: &cairn_store::StoreError) -> io::Error {
         tracing::error!("closing client {} inside a reply: {damage}", self.client.address);
         io::ErrorKind::InvalidData.into()

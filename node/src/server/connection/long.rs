@@ -1,5 +1,5 @@
-//! Reads that may take long, and replies too long to be kept: what is read on a pinned root, on a
-//! thread of its own; what another node keeps and hands out piece by piece.
+//! Slow reads and large replies: reads on a pinned root in a blocking thread, and replies streamed
+//! in chunks from another node.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::server::connection::thread::{Scratch, Thread};
 use crate::shard::batch::{Ran, Ticket};
 use crate::shard::pinned_read::{PinnedRead, PinnedReply};
 
-/// The reply to what panicked on a thread of its own.
+/// The reply when a command panics on a blocking thread.
 pub(super) const FAILED_INSIDE: &[u8] = b"-ERR the command failed inside; see the server's log\r\n";
 
-/// A read that waits for its client to take the replies before its own.
+/// A read deferred until the client has received the earlier replies.
 pub(super) enum Deferred<'a> {
     /// On a pinned root.
     Pinned(PinnedRead),
@@ -31,7 +31,7 @@ pub(super) enum Deferred<'a> {
 }
 
 impl<'a> Deferred<'a> {
-    /// Lets go of the pool.
+    /// Executes the read into a copy and releases its pin.
     pub(super) async fn copy_out(&mut self, connection: &'a Connection) -> Result<(), Gone> {
         let pinned = std::mem::replace(self, Deferred::Copied(Copied::default()));
         *self = match pinned {
@@ -43,7 +43,7 @@ impl<'a> Deferred<'a> {
 }
 
 impl Connection {
-    /// Runs a read that may take long, on what is there now.
+    /// Runs a potentially slow read on a pinned root.
     pub(super) async fn read_long(
         &mut self,
         scratch: &mut Scratch,
@@ -57,7 +57,7 @@ impl Connection {
         let argv = requests.argv(at);
         let (proto, silent) = (self.session.proto, self.session.is_silent());
         let pinned = self.replica().and_then(|replica| {
-            // A follower that has just met damage leaves the read to its leader.
+            // A follower that has just found corruption forwards the read to its leader.
             let right = Right::at_hand(replica, &self.session, scratch)
                 .filter(|right| !right.is_index() || replica.leader_to_ask().is_some())?;
             let time = At { now_ms: right.now_ms(replica), seed: self.thread.next_seed() };
@@ -78,8 +78,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Answers a read on its pinned root, so that it holds no lock, and on a thread of its own, so
-    /// that this one serves its other connections meanwhile.
+    /// Serves a read from its pinned root on a blocking thread, so that it holds no lock and does
+    /// not stall this thread's other connections.
     pub(super) async fn answer_long(
         &self,
         scratch: &mut Scratch,
@@ -96,9 +96,9 @@ impl Connection {
                 None => Ok(()),
             };
         }
-        // The client may be slow to take it: what was read must not be held so long.
+        // Release the pin first, since the client may be slow.
         drop(read);
-        // As it lies, once the client has taken what is before it.
+        // Flush the earlier replies, then send this one without copying it.
         self.socket.flush(&mut scratch.out).await?;
         self.socket.flush(&mut reply).await
     }
@@ -119,7 +119,7 @@ impl Connection {
         (read, (reply, lent))
     }
 
-    /// Answers a read that was put off, and sends what there is of replies when that is much.
+    /// Serves a deferred read and flushes if enough output has accumulated.
     pub(super) async fn answer_deferred(
         &self,
         scratch: &mut Scratch,
@@ -138,7 +138,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The whole reply of a read that waits behind others, as a copy.
+    /// Executes a deferred read and copies its whole reply.
     pub(super) async fn copy_out(&self, read: PinnedRead) -> Result<Copied<'_>, Gone> {
         let (read, (reply, lent)) = self.run_deferred(read).await;
         if read.silent {
@@ -154,12 +154,12 @@ impl Connection {
         Ok(Copied::new(bytes, room))
     }
 
-    /// Sends the client what another node keeps for it, piece by piece as it takes them.
+    /// Streams the remainder of a reply from another node, chunk by chunk as the client reads.
     pub(super) async fn send_rest(&self, scratch: &mut Scratch, rest: Ticket) -> Result<(), Gone> {
         let mut rest = Some(rest);
         while let Some(ticket) = rest {
             self.flush_before(&mut scratch.out, ticket).await?;
-            // Without it a reply would end in the middle.
+            // On failure the reply would be truncated, so close the connection.
             let fetched = self.current().fetch_rest(ticket).await.map_err(|_| Gone)?;
             scratch.out.extend_from_slice(&fetched.0);
             rest = fetched.1;
@@ -167,7 +167,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends what is in `out` while another node keeps what comes behind it.
+    /// Flushes `out` while keeping the remainder alive on the other node.
     pub(super) async fn flush_before(&self, out: &mut Vec<u8>, rest: Ticket) -> Result<(), Gone> {
         let current = self.current();
         let mut flushed = pin!(self.socket.flush(out));
@@ -181,10 +181,10 @@ impl Connection {
     }
 }
 
-/// Runs a read: here if that is a look-up, else on a thread of its own.
+/// Runs a read: inline if it is a simple lookup, otherwise on a blocking thread.
 async fn run_long(read: PinnedRead, thread: &Thread) -> (Arc<PinnedRead>, PinnedReply) {
     let read = Arc::new(read);
-    // Until the pool is known to be sound all of what is found is checked, which takes longer.
+    // Until the pool is verified, every read validates its data, which is slower.
     if read.is_brief() && thread.shared.scrubbing.trusted.load(Ordering::Relaxed) {
         let reply = read.run();
         return (read, reply);

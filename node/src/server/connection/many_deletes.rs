@@ -1,10 +1,9 @@
-//! Deletes of very many keys: more than one operation of the log can name, or than there is room for at
-//! once.
+//! Deletes of more keys than fit in one log operation or in the available free space.
 //!
-//! Under copy-on-write a delete copies the way to each key, and what it copies comes back only
-//! behind commits, which fall between two operations of the log. So one that finds no room whole is
-//! proposed in parts, each of which waits for the room that the ones before it have freed: what
-//! frees is never refused for being wide. Others may then see some of its keys gone before the rest.
+//! With copy-on-write, a delete copies the path to each key, and that space is reclaimed only after
+//! a checkpoint, which falls between operations. A delete that does not fit is therefore proposed
+//! in parts, each waiting for the space freed by earlier ones, so it is never rejected for its
+//! size. Such a delete is not atomic.
 
 use std::sync::Arc;
 
@@ -21,11 +20,11 @@ use crate::routing::staging;
 use crate::shard::replica::Replica;
 use crate::shard::room;
 
-/// Keys of a part that is never parted again, and of a delete that never is.
+/// Deletes and parts of up to this many keys are never split.
 const KEYS: usize = 16;
-/// Keys of one operation: some 100 us.
+/// Keys per operation: about 100 us of work.
 const KEYS_AT_ONCE: usize = 256;
-/// Keys of one part: some milliseconds.
+/// Maximum keys per part: a few milliseconds of work.
 const KEYS_AT_MOST: usize = 4096;
 
 /// Whether a write must be proposed in parts.
@@ -45,7 +44,7 @@ pub(crate) fn is_needed(
     fitting(replica, argv.len() - 1) < argv.len() - 1
 }
 
-/// How many of so many keys find room to be deleted together, as far as this node's pool tells.
+/// Estimates from the local pool how many of `count` keys there is space to delete at once.
 fn fitting(replica: &Replica, mut count: usize) -> usize {
     let engine = replica.read_data();
     let demand = |count| Estimate::of_deletes(count as u64).demand(engine.store());
@@ -55,10 +54,10 @@ fn fitting(replica: &Replica, mut count: usize) -> usize {
     count
 }
 
-/// Deletes the keys that `argv` names, part by part; counts in `done` how many there were.
+/// Deletes the keys in `argv` part by part, accumulating the count and effects in `done`.
 ///
 /// # Errors
-/// What a part was answered: those before it have been done.
+/// A part was rejected. Earlier parts have taken effect.
 pub(crate) async fn delete(
     way: &mut ShardClient<'_>,
     spec: &'static Spec,
@@ -87,7 +86,8 @@ pub(crate) async fn delete(
         match refusal {
             Some(_) if is_elsewhere => return Err(WireError::Elsewhere),
             None => (left, most) = (later, KEYS_AT_MOST.min(most * 2)),
-            // The leader's pool has less room than this one's. What was deleted is so once.
+            // The leader may have less free space than this node. Retrying is safe: each key counts
+            // once.
             Some(refusal) if now.len() <= KEYS => return Err(refusal),
             Some(_) => most = (now.len() / 4).max(KEYS),
         }
@@ -95,7 +95,7 @@ pub(crate) async fn delete(
     Ok(())
 }
 
-/// Adds up what the operations of a part were answered; the first that was refused.
+/// Adds a part's counts to `deleted` and returns its first error.
 fn add(mut replies: &[u8], deleted: &mut i64) -> Option<WireError> {
     let mut refusal = None;
     while let Some(end) = replies.iter().position(|byte| *byte == b'\n') {

@@ -1,4 +1,4 @@
-//! A connection on its way to another io thread, between two of its client's requests.
+//! Moves a connection to another I/O thread between requests.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ use crate::server::commands::session::Session;
 use crate::server::connection::thread::{Arrival, Thread};
 use crate::server::net::stream::{Parted, Stream};
 
-/// All that a connection is but for what belongs to its thread.
+/// A connection's thread-independent state.
 #[derive(Debug)]
 pub struct Moved {
     stream: io::Result<Parted>,
-    /// The beginning of a request.
+    /// A partially received request.
     partial: Vec<u8>,
     client: Arc<Client>,
     session: Session,
@@ -38,12 +38,12 @@ pub struct Moved {
 }
 
 impl Moved {
-    /// Whose connection it is.
+    /// Returns the connection's client.
     pub fn client(&self) -> &Arc<Client> {
         &self.client
     }
 
-    /// Goes on on another thread.
+    /// Resumes the connection on `thread`.
     pub(in crate::server) fn arrive(self, thread: Rc<Thread>) -> io::Result<Connection> {
         let stream = Stream::join(self.stream?)?;
         let mut connection = Connection::new(thread, stream, self.client);
@@ -63,8 +63,8 @@ impl Moved {
 }
 
 impl Connection {
-    /// Takes its place among the threads that serve, if there are others than when it did so last. None: it has
-    /// gone to another thread.
+    /// Rebalances the connection if the set of I/O threads has changed. Returns `None` if it moved
+    /// to another thread.
     pub(super) fn take_place(mut self) -> Option<Connection> {
         let version = self.thread.shared.io_threads.version();
         if self.placed_version == version || self.forgetting.is_some() || !self.socket.is_at_rest()
@@ -83,7 +83,7 @@ impl Connection {
     }
 
     fn leave(self) -> Moved {
-        // A wake-up from now on reaches nobody: the connection looks around when it arrives.
+        // Wakeups are lost from here on; the connection rechecks its state when it resumes.
         self.client.clear_task();
         let Socket { stream, partial, .. } = self.socket;
         Moved {

@@ -1,4 +1,4 @@
-//! Puts numbers in the place of the names of databases, so that nothing behind the connection meets a name.
+//! Resolves database names to numbers, so that lower layers never see a name.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::ops::clock;
 use crate::routing::names::in_replica;
 use crate::routing::several::NameQuestion;
 
-/// A number, None for a name without one, or the refusal for the client.
+/// A database number, `None` for an unknown name, or an error for the client.
 type Found = Result<Option<u64>, WireError>;
 
-/// The branch that a connection has found by its name last.
+/// The branch that a connection last resolved by name.
 #[derive(Debug)]
 pub(super) struct LastBranch {
     name: Vec<u8>,
@@ -26,7 +26,7 @@ pub(super) struct LastBranch {
 }
 
 impl Connection {
-    /// The database that the CAIRN.IN of a request names, if nobody has to be asked for it.
+    /// Resolves a request's CAIRN.IN database if that is possible locally.
     pub(super) fn known_database(
         &self,
         name: DatabaseName<'_>,
@@ -37,7 +37,8 @@ impl Connection {
         }
         let family = self.family_in(name).map_or_else(|name| self.known_number(name), Some)?;
         let Some(branch) = name.branch else { return Some(family) };
-        // A branch's name may pass to another at any time. So an answer holds only for requests in a row.
+        // A branch name can be reassigned at any time, so a result is reused only for consecutive
+        // requests.
         let (last, before) = (self.last_branch.as_ref()?, at.checked_sub(1)?);
         let is_plain = |spec: &Spec| {
             spec.parent != Some(CommandId::Db) && !may_wait(spec, requests.argv(before))
@@ -47,7 +48,7 @@ impl Connection {
         (is_in_row && last.name == branch && database::family(last.db) == family).then_some(last.db)
     }
 
-    /// The same from the shard that has it. All earlier requests must have been executed.
+    /// Resolves a database name through its shard. All earlier requests must have been executed.
     pub(super) async fn find_database(
         &mut self,
         name: DatabaseName<'_>,
@@ -55,7 +56,7 @@ impl Connection {
     ) -> Result<u64, WireError> {
         let allocates = self.session.queue.is_some() || needs_number(requests.argv(at));
         let db = self.find(name, allocates).await?;
-        // A user with restrictions may not be allowed what follows.
+        // Resolve later requests' names in one go, unless the user might be denied those requests.
         if name.branch.is_none() && !database::is_placeholder(db) && !self.session.is_restricted {
             let mut later = BTreeMap::<&[u8], bool>::new();
             for at in at + 1..requests.len() {
@@ -71,7 +72,7 @@ impl Connection {
         Ok(db)
     }
 
-    /// The words of a command that names databases, with their numbers.
+    /// Returns a command's arguments with database names replaced by numbers.
     pub(super) async fn with_numbers(
         &mut self,
         spec: &Spec,
@@ -88,7 +89,7 @@ impl Connection {
         databases::with_numbers(spec.id, argv, &found)
     }
 
-    /// Finds the numbers of the names in its user's rules. Only that of the home is needed to go on.
+    /// Resolves the database names in the user's rules. Only a failure for the home is an error.
     pub(super) async fn find_numbers_of_user(&mut self) -> Result<(), WireError> {
         let user = self.session.user.clone();
         for (name, _) in user.named_databases() {
@@ -106,9 +107,9 @@ impl Connection {
             .or_else(|name| self.session.user.home_by_alias(name).ok_or(name))
     }
 
-    /// The number of a database's name, if nobody has to be asked for it.
+    /// Resolves a database name if that is possible locally.
     pub(super) fn known_number(&self, name: &[u8]) -> Option<u64> {
-        // The rules must learn a number before the user can go by it.
+        // The user's rules must have the number before permission checks can use it.
         if self.session.is_restricted
             && let Some(db) = self.session.user.number_of(name)
         {
@@ -119,7 +120,7 @@ impl Connection {
 
     fn known_to_node(&self, name: &[u8]) -> Option<u64> {
         let shared = &self.thread.shared;
-        // A tenant's name passes to another as soon as it is deleted, so only the leader knows.
+        // A deleted tenant's name can be reused immediately, so only the leader can resolve it.
         if tenant_in(name).is_some() {
             return None;
         }
@@ -132,7 +133,7 @@ impl Connection {
             .or_else(|| shared.name_cache.get(name))
     }
 
-    /// The number of a name, or one that stands for a database or a branch which is not there.
+    /// Resolves a name. Returns a placeholder for a database or branch that does not exist.
     async fn find(&mut self, name: DatabaseName<'_>, allocates: bool) -> Result<u64, WireError> {
         let databases = self.thread.settings().databases;
         let family = match self.family_in(name) {
@@ -151,7 +152,7 @@ impl Connection {
         Ok(db)
     }
 
-    /// The number of a database's name. The rules of the session's user learn it, too.
+    /// Resolves a database name and records the number in the user's rules.
     async fn find_family(&mut self, name: &[u8], allocates: bool) -> Found {
         let found = match self.known_to_node(name) {
             None => only(self.ask_for_numbers(&[(name, allocates)]).await)?,
@@ -166,7 +167,7 @@ impl Connection {
         Ok(found)
     }
 
-    /// Asks for names, each with whether it is to get a number, and has the node keep the answers.
+    /// Resolves names at their shards, allocating numbers where flagged, and caches the results.
     async fn ask_for_numbers(&self, names: &[(&[u8], bool)]) -> Vec<Found> {
         let questions: Vec<_> = names
             .iter()
@@ -174,7 +175,7 @@ impl Connection {
             .collect();
         let (asked, answers) = (clock::now(), self.asker().find_numbers(&questions).await);
         for ((name, _), answer) in names.iter().zip(&answers) {
-            // The answer to a client with READONLY may be of any age.
+            // With READONLY the result may be arbitrarily stale.
             if let (Ok(Some(db)), false) = (answer, self.session.readonly) {
                 self.thread.shared.name_cache.put(name, *db, asked);
             }
@@ -187,7 +188,8 @@ fn only(mut answers: Vec<Found>) -> Found {
     answers.pop().unwrap_or(Err(WireError::TryAgain))
 }
 
-/// Whether a command may write to its database, or wait for it. Any other finds a new name empty, and leaves no trace.
+/// Whether a command may write to or block on its database, which then needs a number. Other
+/// commands see an unknown name as empty and allocate nothing.
 fn needs_number(argv: Argv<'_>) -> bool {
     resolve(argv).is_ok_and(|spec| spec.answered_by != AnsweredBy::Read || may_wait(spec, argv))
 }

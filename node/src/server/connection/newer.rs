@@ -1,5 +1,5 @@
-//! RESTORE with a value as newer servers dump it: it goes on in the form that every build reads, so that all
-//! members of a cluster make the same of it.
+//! Converts RESTORE payloads from newer servers to a format that every build reads, so that all
+//! members apply them identically.
 
 use cairn_engine::rdb::newer::{in_known_form, is_newer};
 use cairn_protocol::command::databases::prefix_len;
@@ -10,10 +10,10 @@ use cairn_protocol::resp::{Argv, Frames, Limits, RequestDecoder};
 use super::{Connection, Gone, Requests};
 use crate::server::connection::thread::Scratch;
 
-/// Where RESTORE has the value.
+/// The index of RESTORE's payload argument.
 const PAYLOAD: usize = 3;
 
-/// Whether a request has a value in such a form.
+/// Whether a request has a payload in a newer format.
 #[inline]
 pub(super) fn has_newer_value(spec: &Spec, argv: Argv<'_>) -> bool {
     matches!(spec.id, CommandId::Restore | CommandId::RestoreAsking)
@@ -21,7 +21,7 @@ pub(super) fn has_newer_value(spec: &Spec, argv: Argv<'_>) -> bool {
 }
 
 impl Connection {
-    /// Runs the requests from `at` on, with such values in the older form.
+    /// Runs the requests from `at` on, with newer payloads converted.
     pub(super) async fn run_in_known_form(
         &mut self,
         scratch: &mut Scratch,
@@ -43,7 +43,7 @@ impl Connection {
                 if let Some(payload) = words.get_mut(hidden + PAYLOAD).filter(|_| is_restore)
                     && is_newer(payload)
                 {
-                    // What makes no sense RESTORE refuses, as it does nothing.
+                    // An invalid payload becomes empty, which RESTORE rejects.
                     *payload = in_known_form(payload).unwrap_or_default();
                 }
                 push_request(&mut written, words.iter().map(Vec::as_slice));
@@ -53,7 +53,7 @@ impl Connection {
         self.run_rewritten(scratch, &written.await.map_err(|_| Gone)?).await
     }
 
-    /// Runs requests that stand in the place of a client's.
+    /// Runs rewritten requests in place of the client's.
     pub(super) async fn run_rewritten(
         &mut self,
         scratch: &mut Scratch,

@@ -1,7 +1,7 @@
-//! CAIRN.ONCE: a client names its command, so that it can send it again.
+//! CAIRN.ONCE: exactly-once execution, using a client-supplied request id that makes retries safe.
 //!
-//! A command that becomes an operation of the log takes the name along. Any other is *claimed* first: the log notes
-//! that it was begun, and only the attempt that gets there first goes on.
+//! A command that becomes a log operation carries its id. Any other is *claimed* first: the log
+//! records that it was started, and only the first attempt proceeds.
 
 use cairn_engine::{CLAIMED, Kept, Touch};
 use cairn_protocol::WireError;
@@ -22,10 +22,10 @@ use crate::server::commands::check_receipts;
 const ID_BYTES_MAX: usize = 128;
 
 impl Connection {
-    /// Gives the next command the name in the words `CAIRN.ONCE id time`, and returns its row.
+    /// Applies the prefix `CAIRN.ONCE id time` to the next command and returns that command's spec.
     ///
     /// # Errors
-    /// The refusal for the client. An EXEC ends its transaction all the same.
+    /// The reply for the client. A rejected EXEC still ends its transaction.
     pub(super) fn enter_once(
         &mut self,
         whole: Argv<'_>,
@@ -47,7 +47,7 @@ impl Connection {
                 (self.session.queue, self.session.watching) = (None, None);
             }
         })?;
-        // Without a transaction, or with a spoiled one, EXEC and DISCARD execute nothing.
+        // Without a transaction, or with a failed one, EXEC and DISCARD execute nothing.
         let is_void = ends && self.session.queue.as_ref().is_none_or(|queue| queue.has_failed());
         (self.session.once, self.session.has_entered_once) = ((!is_void).then_some(once), true);
         Ok(spec)
@@ -81,7 +81,8 @@ impl Connection {
                 tenant.memory_bytes,
             )?;
         }
-        // No user gets another's replies. A long pipeline has several receipts, so that each stays short.
+        // Keyed by user, so that none gets another's replies. A long pipeline uses several small
+        // dedup records.
         let key = [self.session.user.identity(), (step >> 8).into()];
         Ok(Once {
             kind: SenderKind::Client,
@@ -95,7 +96,7 @@ impl Connection {
         })
     }
 
-    /// The step that has to come before `next` for a command with a name.
+    /// For a command with a request id, returns the claim step if one must precede `next`.
     pub(super) fn claim_before(&self, next: Next, argv: Argv<'_>) -> Next {
         let is_logged = self.session.queue.as_ref().is_some_and(|queue| queue.is_all_engine());
         match next {
@@ -108,8 +109,9 @@ impl Connection {
         }
     }
 
-    /// Has the log note that the command at hand is begun. False if it was before: its client is answered then.
-    /// DISCARD is always answered here, as the EXEC with its name was or with a null.
+    /// Logs that the current command has started. If an earlier attempt did so, replies to the
+    /// client and returns false. DISCARD is always answered here: with the reply of the EXEC that
+    /// had the same id, or with a null.
     pub(super) async fn claim(
         &mut self,
         scratch: &mut Scratch,
@@ -135,20 +137,21 @@ impl Connection {
         Ok(false)
     }
 
-    /// The reply to a transaction with a name that is not executed now: that of an earlier attempt, or a null for all.
+    /// Abandons a transaction that has a request id. Returns an earlier attempt's reply, or records
+    /// a null as the reply to all attempts.
     pub(super) async fn give_up(&mut self, unit: Unit) -> Result<Vec<u8>, Gone> {
         let null = self.written(|w| w.null_array());
         self.recall(unit, Kept::Reply(self.session.proto, &null)).await
     }
 
-    /// Uses up the name of the command at hand, at the shard that has `unit`.
+    /// Consumes the current request id at the shard that owns `unit`.
     async fn recall(&mut self, unit: Unit, instead: Kept<'_>) -> Result<Vec<u8>, Gone> {
         let once = self.session.once.take().ok_or(Gone)?;
         self.ask_holder(unit, |batch| batch.push_recall(once, instead, unit)).await
     }
 }
 
-/// The unit whose shard has the receipt of a transaction.
+/// Returns the unit whose shard stores a transaction's dedup record.
 pub(super) fn unit_of(ops: &[u8]) -> Unit {
     target::of_transaction(ops).ok().flatten().unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Commands for another database than the selected one: those behind CAIRN.IN, and those in which a user with a home
-//! names its relatives.
+//! Commands for a database other than the selected one: those with a CAIRN.IN prefix, and those in
+//! which a user with a home names another database of its family.
 
 use cairn_protocol::command::blocking::may_wait;
 use cairn_protocol::command::{AnsweredBy, CommandId, Spec, resolve};
@@ -15,11 +15,11 @@ use crate::routing::several::integer_in;
 use crate::server::connection::thread::Scratch;
 
 impl Connection {
-    /// Has the next command be executed in the database that the words `CAIRN.IN db` before it name. No database is
-    /// entered for a name that has to be asked for.
+    /// Switches to the database of a `CAIRN.IN db` prefix for the next command. Does not switch if
+    /// the name cannot be resolved locally.
     ///
     /// # Errors
-    /// The refusal for the client.
+    /// The reply for the client.
     pub(super) fn enter_database(
         &mut self,
         whole: Argv<'_>,
@@ -61,8 +61,8 @@ impl Connection {
         self.session.selected = Some(std::mem::replace(&mut self.session.db, db));
     }
 
-    /// Has a bound user ask about the running script from a relative of its database. From the databases 0 to 15
-    /// themselves every script is seen.
+    /// Runs a restricted user's command about the running script from another database of its
+    /// family, since databases 0 to 15 can see every script.
     pub(super) fn confine_to_family(&mut self) {
         let db = self.session.db_of_command();
         if db < database::CLASSIC
@@ -83,7 +83,8 @@ impl Connection {
         self.enter(db);
     }
 
-    /// Asks for the numbers that the request at hand needs. True if the request has been answered meanwhile.
+    /// Resolves the current request's database names. Returns true if the request has been
+    /// answered.
     pub(super) async fn find_names(
         &mut self,
         scratch: &mut Scratch,
@@ -105,7 +106,7 @@ impl Connection {
         Ok(true)
     }
 
-    /// Runs these words in the place of the request at hand.
+    /// Runs `words` instead of the current request.
     pub(super) async fn run_instead(
         &mut self,
         scratch: &mut Scratch,

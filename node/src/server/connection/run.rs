@@ -1,5 +1,5 @@
-//! Runs of reads: as many as follow one another are answered under one hold of the shard's lock, the
-//! cache misses of their keys overlapping, by a right that is looked at before and after.
+//! Read runs: consecutive reads are served under one acquisition of the shard's lock, with their
+//! keys prefetched. The authority to read locally is checked before and after.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,23 +32,23 @@ pub(super) struct Reading<'g> {
     pub(super) start: Instant,
     /// Where their replies begin.
     pub(super) from: usize,
-    /// By what right they are answered here.
+    /// The authority for serving them locally.
     pub(super) right: Right,
 }
 
-/// By what right a node answers reads by itself.
+/// The basis on which a node may serve reads locally.
 #[derive(Clone, Copy)]
 pub(super) enum Right {
-    /// It leads.
+    /// The node is the leader and holds a lease.
     Lease(Lease),
-    /// It follows, and has the state that its leader had at this time.
+    /// The node is a follower and has reached the leader's read index, taken at this time.
     Index { now_ms: u64 },
-    /// The client does with what may be old.
+    /// The client accepts stale reads.
     Readonly,
 }
 
 impl Right {
-    /// What there is; None: whoever leads is to be asked.
+    /// Returns the current authority; `None` if the leader must be consulted.
     pub(super) fn of(replica: &Replica, session: &Session) -> Option<Right> {
         match session.takes_stale() && replica.is_filled() {
             true => Some(Right::Readonly),
@@ -56,7 +56,7 @@ impl Right {
         }
     }
 
-    /// The same for the requests at hand, about which the leader may have been asked.
+    /// Like `of`, but also uses read indexes fetched for the current requests.
     pub(super) fn at_hand(
         replica: &Replica,
         session: &Session,
@@ -66,7 +66,7 @@ impl Right {
         Right::of(replica, session).or_else(by_index)
     }
 
-    /// The time by which keys expire.
+    /// Returns the time against which TTLs are evaluated.
     pub(super) fn now_ms(self, replica: &Replica) -> u64 {
         if let Right::Index { now_ms } = self { now_ms } else { replica.wall_ms() }
     }
@@ -75,12 +75,12 @@ impl Right {
         matches!(self, Right::Index { .. })
     }
 
-    /// Whether, and where, a read counts as a use.
+    /// Returns how a read updates access metadata.
     pub(super) fn touch(self, session: &Session) -> Touch {
         if self.is_index() { reported(session.touch) } else { session.touch }
     }
 
-    /// Whether what was read meanwhile may be sent.
+    /// Whether the authority still holds, so that the results may be sent.
     pub(super) fn holds(self, replica: &Replica) -> bool {
         match self {
             Right::Lease(lease) => replica.still_holds(lease),
@@ -95,20 +95,20 @@ impl Right {
 pub(in crate::server) struct Answered {
     pub(super) spec: &'static Spec,
     pub(super) db: u64,
-    /// Its request.
+    /// The request's index.
     pub(super) at: usize,
-    /// Where its reply lies.
+    /// The reply's range in the output buffer.
     pub(super) reply: Range<usize>,
 }
 
-/// Damage at a follower counts as a miss of that length.
+/// Corruption at a follower counts as a failed follower read of this duration.
 const DAMAGE_COSTS: Duration = Duration::from_secs(1);
 
-/// Requests looked at together, so that the cache misses of their keys overlap.
+/// Number of requests prefetched together, so that their cache misses overlap.
 const AHEAD: usize = 16;
 
-/// The reads that follow one another from some request on: their rows, and their first keys hashed
-/// and on their way into the cache.
+/// Lookahead over consecutive reads: their specs, and their first keys, hashed and being
+/// prefetched.
 #[derive(Default)]
 pub(super) struct Ahead<'a> {
     pub(super) first: usize,
@@ -120,7 +120,7 @@ impl<'a> Ahead<'a> {
         self.reads.get(at.wrapping_sub(self.first))?.as_ref()
     }
 
-    /// Has it know of no request: its keys were hashed for another shard.
+    /// Invalidates the lookahead, whose keys were hashed for another shard.
     pub(super) fn forget(&mut self) {
         self.first = usize::MAX - AHEAD;
     }
@@ -134,8 +134,8 @@ impl<'a> Ahead<'a> {
     }
 }
 
-/// Starts fetching the keys of the reads from `first` on, in whichever shards of this node have them. Returns the
-/// request behind those that it has looked at.
+/// Prefetches the keys of the reads from `first` on, across all local shards. Returns the index
+/// after the last request covered.
 #[inline(never)]
 pub(super) fn fetch_over_shards(table: &Table, requests: Requests<'_>, first: usize) -> usize {
     let held: [_; AHEAD] = std::array::from_fn(|n| {
@@ -161,7 +161,7 @@ pub(super) struct Run<'g> {
 }
 
 impl Run<'_> {
-    /// Opens it, unless it is; false when this node may not answer reads by itself.
+    /// Opens the run if necessary. Returns false if this node may not serve reads locally.
     #[inline]
     pub(super) fn open(&mut self, session: &Session, scratch: &Scratch) -> bool {
         if self.reading.is_some() {
@@ -170,15 +170,15 @@ impl Run<'_> {
         let Some(replica) = self.replica else { return false };
         let Some(right) = Right::at_hand(replica, session, scratch) else { return false };
         let (engine, from) = (replica.read_data(), scratch.out.len());
-        // What the shard's clock has seen it never forgets, whatever the machine's says.
+        // The shard's clock never goes back, even if the wall clock does.
         let now_ms = right.now_ms(replica).max(engine.store().clock_ms());
         let at = At { now_ms, seed: self.thread.next_seed() };
         self.reading = Some(Reading { engine, at, start: clock::now(), from, right });
         true
     }
 
-    /// Looks at the reads from `first` on, which has been admitted; what follows it on the same
-    /// session is admitted too, since reads change nothing about that.
+    /// Prefetches for the reads from `first` on. `first` has been admitted, so the following reads
+    /// are too, since reads do not change the session.
     pub(super) fn look_ahead<'a>(
         &self,
         session: &Session,
@@ -207,7 +207,7 @@ impl Run<'_> {
         ahead
     }
 
-    /// Answers a read; false when it would take too long here, and then nothing has happened.
+    /// Serves a read. Returns false, with no effect, if it needs the slow path.
     #[inline(always)]
     pub(super) fn read(
         &self,
@@ -225,12 +225,12 @@ impl Run<'_> {
         match engine.read_or_defer(spec, db, argv, key, right.touch(session), at, &mut writer) {
             Ok(effects) if effects.deferred => return false,
             Ok(effects) if effects.elsewhere > 0 => {
-                // Who goes the long way is sent on.
+                // The slow path reroutes it to the right shard.
                 out.truncate(from);
                 return false;
             }
             Ok(effects) => self.thread.stats.count_effects(&effects),
-            // The leader's pool may lack this damage.
+            // The leader's pool may be intact.
             Err(_) if right.is_index() => {
                 out.truncate(from);
                 self.replica.inspect(|replica| replica.note_read_missed(DAMAGE_COSTS));
@@ -251,12 +251,12 @@ impl Run<'_> {
 }
 
 impl Connection {
-    /// Whether this node may answer reads by itself.
+    /// Whether this node may serve reads locally.
     pub(super) fn reads_here(&self) -> bool {
         self.replica().is_some_and(|replica| Right::of(replica, &self.session).is_some())
     }
 
-    /// Ends a run of reads: lets go of the lock, counts and times it.
+    /// Ends a read run: releases the lock and records statistics.
     pub(super) fn close(&self, run: &mut Run<'_>, scratch: &mut Scratch, requests: Requests<'_>) {
         let Some(reading) = run.reading.take() else { return };
         let Reading { engine, start, from, right, .. } = reading;
@@ -282,8 +282,8 @@ impl Connection {
         }
     }
 
-    /// What a run answered may be old, for this node lost the right to answer it: whoever leads is
-    /// asked instead. The run's replies begin at `from`.
+    /// Requeues a run's reads for the leader, because this node lost its read authority and the
+    /// replies, which start at `from`, may be stale.
     pub(super) fn ask_again(&self, scratch: &mut Scratch, requests: Requests<'_>, mut from: usize) {
         let (begin, run) = (from, std::mem::take(&mut scratch.run));
         let replies = scratch.out.split_off(begin);
@@ -294,7 +294,7 @@ impl Connection {
         let mut batch = self.open_batch(scratch);
         for Answered { spec, db, at, reply } in run {
             push_replies(&mut batch, between(from, reply.start));
-            // Every reply has bytes, but one that is not to be sent.
+            // Only a suppressed reply is empty.
             batch.push_read(spec, db, requests.argv(at), reply.is_empty());
             from = reply.end;
         }
@@ -302,7 +302,7 @@ impl Connection {
     }
 }
 
-/// Adds known replies one by one: the steps of a lane are told apart by their replies.
+/// Adds ready replies one at a time, since a lane needs one step per reply.
 fn push_replies(batch: &mut Batch, mut replies: &[u8]) {
     while !replies.is_empty() {
         let (reply, rest) = replies.split_at(reply_end(replies).unwrap_or(replies.len()));

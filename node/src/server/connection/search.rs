@@ -1,5 +1,5 @@
-//! Searches that a client's node takes part in: it joins the parts of several shards, keeps a cursor, or says which
-//! keys the user may read.
+//! Searches that the client's node coordinates: to merge results from several shards, hold a
+//! cursor, or pass on the user's key permissions.
 
 use cairn_engine::Inquiry;
 use cairn_protocol::command::Spec;
@@ -12,8 +12,8 @@ use crate::server::acl::selector::{Denied, is_search};
 use crate::server::clients::cursors::Owner;
 
 impl Connection {
-    /// Whether a search by a user with some keys only is to be judged by the shards, which know the prefixes of its
-    /// index. A transaction cannot tell them the user's keys.
+    /// Whether the shards, which know the index's prefixes, must check a key-restricted user's
+    /// search. Not possible in a transaction, which cannot pass them the user's patterns.
     pub(super) fn leaves_keys_to_shards(&self, spec: &'static Spec, argv: Argv<'_>) -> bool {
         is_search(spec)
             && self.session.queue.is_none()

@@ -1,4 +1,4 @@
-//! Handing in what is pending, waiting for it, and taking the replies.
+//! Submits the pending batch, awaits it and collects the replies.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -22,7 +22,7 @@ use crate::shard::batch::Ran;
 use crate::shard::pinned_read::HOLD;
 
 impl Connection {
-    /// Submits what is pending, waits for it and takes the replies.
+    /// Submits the pending batch, awaits it and collects the replies.
     pub(super) async fn settle(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
         if !scratch.lanes.is_empty() {
             return self.settle_lanes(scratch).await;
@@ -39,7 +39,7 @@ impl Connection {
         let waited = clock::nanos_since(start);
         self.thread.stats.wait(waited);
         if self.is_late(waited) {
-            // What was executed meanwhile is told as commands.
+            // Execution time is reported separately, as command latency.
             let executed = way.batch().apply_nanos();
             self.note_latency(Event::LogCommit, waited.saturating_sub(executed));
         }
@@ -54,7 +54,7 @@ impl Connection {
         self.collect(scratch).await
     }
 
-    /// Takes the replies of a batch that is done, and answers what of it was put off.
+    /// Collects a finished batch's replies and serves its deferred reads.
     pub(super) async fn collect(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
         let (deferred, rest) = {
             let mut batch = scratch.submission.batch();
@@ -83,7 +83,7 @@ impl Connection {
                 answered?;
                 continue;
             }
-            // The client is slow to take this one: those behind it must not hold the pool so long.
+            // The client is slow; copy out the later replies to release their pins.
             for (_, behind) in &mut waiting {
                 behind.copy_out(this).await?;
             }
@@ -93,7 +93,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Stages a write's long arguments, then proposes it.
+    /// Stages a write's large arguments, then proposes it.
     pub(super) async fn stage(
         &mut self,
         scratch: &mut Scratch,
@@ -145,7 +145,7 @@ impl Connection {
         }
     }
 
-    /// Has a delete of many keys executed part by part.
+    /// Executes a large delete in parts.
     pub(super) async fn delete_in_parts(
         &mut self,
         scratch: &mut Scratch,

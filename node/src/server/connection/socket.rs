@@ -1,5 +1,5 @@
-//! The socket of a connection: what the client has sent and is not answered yet, what it is sent at its
-//! own pace. Knows no command.
+//! A connection's socket I/O: input buffering and output with backpressure. Knows nothing about
+//! commands.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -25,43 +25,42 @@ use crate::server::clients::registry::Client;
 use crate::server::connection::thread::{Scratch, Thread};
 use crate::server::net::stream::Stream;
 
-/// A request that came in part is moved into the socket's own buffer by swapping rather than copying when
-/// it is longer than this.
+/// A partial request larger than this is kept by swapping buffers instead of copying.
 const SWAP_BYTES: usize = READ_BYTES / 2;
 
-/// How often messages are sent before the socket is read whatever else there is to tell.
+/// After this many rounds of push messages, reading the socket takes priority.
 const MESSAGE_TURNS: u32 = 16;
-/// Messages that are handed to the kernel at once.
+/// Maximum message chunks per vectored write.
 const MESSAGES_AT_ONCE: usize = 64;
-/// A tenant's connections take turns to send so many bytes of messages.
+/// Above this many queued bytes, a tenant's connections take turns sending.
 const LONG_MESSAGE_BYTES: u64 = 128 << 10;
 
-/// What a connection that has answered everything wakes up for.
+/// Why an idle connection woke up.
 enum Woken {
     /// The client has sent something.
     Bytes(Box<Scratch>),
-    /// There is something to tell it.
+    /// Push messages are queued.
     Messages,
-    /// It is over.
+    /// The connection must close.
     End,
 }
 
-/// A client's socket and what waits on either side of it.
+/// A client's socket and its buffers.
 pub(super) struct Socket {
     pub(super) stream: Stream,
     pub(super) client: Arc<Client>,
     pub(super) thread: Rc<Thread>,
-    /// That of the client's tenant.
+    /// The account of the client's tenant.
     pub(super) account: Option<Arc<Account>>,
-    /// The beginning of a request whose rest has not come yet.
+    /// A partially received request.
     pub(super) partial: Vec<u8>,
     /// The mean length of the last requests.
     pub(super) request_bytes: usize,
-    /// What came behind that while replies waited to be taken.
+    /// Further input, received while waiting to send replies.
     ahead: RefCell<Backlog>,
-    /// Bytes that one request may have, and that are received ahead at most.
+    /// Size limit for one request, and for the backlog.
     request_bytes_max: Cell<usize>,
-    /// Nothing more may be sent: it is not known what became of a write.
+    /// Nothing more may be sent, because a write's outcome is unknown.
     broken: Cell<bool>,
 }
 
@@ -85,25 +84,24 @@ impl Socket {
         self.request_bytes_max.set(limits.max_query_bytes);
     }
 
-    /// Whether nothing is on its way but the beginning of a request.
+    /// Whether nothing is buffered except a partial request.
     pub(super) fn is_at_rest(&mut self) -> bool {
         !self.broken.get() && self.ahead_bytes() == 0 && self.stream.has_sent_all()
     }
 
-    /// Has nothing more sent: a write of the client's may have been executed, or may yet be, and nobody
-    /// here will know.
+    /// Stops all further output because the outcome of a write is unknown.
     pub(super) fn break_off(&self) {
         self.broken.set(true);
     }
 
-    /// Waits for bytes and returns them behind those of an incomplete request. None when the peer
-    /// has closed, the connection was killed, or the node stops and nothing is left to answer. Messages
-    /// for the client are sent meanwhile, for nothing is being answered.
+    /// Waits for input and returns it appended to any partial request, sending push messages
+    /// meanwhile. Returns `None` if the peer closed, the connection was killed, or the node is
+    /// shutting down and no input is left.
     pub(super) async fn receive(&mut self, decoder: &RequestDecoder) -> Option<Box<Scratch>> {
         for turn in 0u32.. {
             self.send_messages().await.ok()?;
-            // What was published before a request came is sent before its reply. But a client that is
-            // always told something has its requests read too.
+            // Messages published before a request precede its reply, but a steady stream of them
+            // must not starve requests.
             match self.next_bytes(decoder, turn % MESSAGE_TURNS == MESSAGE_TURNS - 1).await {
                 Woken::Bytes(scratch) => return Some(scratch),
                 Woken::Messages => {}
@@ -125,7 +123,7 @@ impl Socket {
             if !reads_first && self.client.outbox.has_some() {
                 return Poll::Ready(Woken::Messages);
             }
-            // The buffers are only borrowed for this look: while nothing comes nobody holds them.
+            // Borrow the buffers only for this poll, so that idle connections hold none.
             let mut scratch = self.thread.take_scratch();
             self.restore_partial(&mut scratch.input, decoder);
             let room = self.request_bytes.saturating_mul(READ_REQUESTS).min(READ_BYTES_MAX);
@@ -156,8 +154,8 @@ impl Socket {
                     if !self.thread.shared.stop.has_begun() {
                         return Poll::Pending;
                     }
-                    // The runtime may only have wanted others to have a turn, or not have looked at
-                    // the socket of late: once it has, what is not there has not been received.
+                    // `Pending` may be due to cooperative scheduling or stale readiness. Yield once
+                    // before concluding that there is no input.
                     if std::mem::replace(&mut looked_again, true) {
                         return Poll::Ready(Woken::End);
                     }
@@ -169,8 +167,8 @@ impl Socket {
         .await
     }
 
-    /// Puts an incomplete request in front of what is about to be read, with room for the rest as
-    /// far as it is known: an idle buffer, or else at most doubling, since the peer has only claimed those bytes.
+    /// Moves the partial request into `input` and reserves space for the rest. Uses an idle buffer,
+    /// or else at most doubles, since the announced length is untrusted.
     fn restore_partial(&mut self, input: &mut Vec<u8>, decoder: &RequestDecoder) {
         if self.partial.is_empty() {
             return;
@@ -207,8 +205,8 @@ impl Socket {
         input.clear();
     }
 
-    /// Takes what the client has sent by now and wakes the task when more comes, unless it has sent as
-    /// much as one request may have: it must take replies first.
+    /// Reads available input into the backlog and registers for more. Stops at the request size
+    /// limit, which applies backpressure.
     pub(super) fn receive_ahead(&self, cx: &mut Context<'_>) {
         let mut ahead = self.ahead.borrow_mut();
         let before = ahead.len();
@@ -217,7 +215,7 @@ impl Socket {
             match ahead.fill(|bytes| self.stream.try_read(bytes)) {
                 Ok(1..) => self.thread.stats.count(Counter::total_reads_processed, 1),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Nothing more will come; that shows when all before it is answered.
+                // EOF or an error is noticed again after the backlog has been served.
                 Ok(0) | Err(_) => break,
             }
         }
@@ -225,20 +223,19 @@ impl Socket {
         if received > 0 {
             self.thread.stats.count(Counter::total_net_input_bytes, received as u64);
             self.client.note_query(ahead.len());
-            // Who still sends is not asked to read yet, unless the node stops.
+            // A client that is still sending does not count as stalled, except at shutdown.
             if !self.thread.shared.stop.has_begun() {
                 self.client.note_output(clock::now(), self.client.waiting_bytes() as usize);
             }
         }
     }
 
-    /// Moves what was received before its turn to `input`, as much as there is room for; false when
-    /// there is nothing.
+    /// Moves as much of the backlog as fits into `input`. Returns false if it is empty.
     fn take_ahead(&mut self, input: &mut Vec<u8>) -> bool {
         self.ahead.get_mut().take(input)
     }
 
-    /// Bytes that were received before their turn.
+    /// Returns the size of the backlog.
     pub(super) fn ahead_bytes(&mut self) -> usize {
         self.ahead.get_mut().len()
     }
@@ -324,8 +321,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends the messages that wait for the client. Not while a reply is begun, or while a command that
-    /// came before them is unanswered: it may be told to forget what that reply tells it.
+    /// Sends the queued push messages. Must not be called in the middle of a reply or while an
+    /// earlier command is unanswered, since an invalidation could overtake the reply it applies to.
     pub(super) async fn send_messages(&self) -> Result<(), Gone> {
         let outbox = &self.client.outbox;
         if !outbox.has_some() {
@@ -361,8 +358,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends the messages that still wait for a client that is about to be closed, as far as its socket takes
-    /// them at once: they may have been published before it was killed. Nothing may have been sent in part.
+    /// Sends queued messages to a closing client, best effort and without blocking; they may
+    /// predate the kill. No message may be partly sent.
     pub(super) fn send_last(&self) {
         if self.account_with_long_messages().is_some() {
             return;
@@ -388,8 +385,7 @@ impl Socket {
         self.stream.try_write_vectored(&pieces[..count])
     }
 
-    /// Waits for something that may take long, and sends messages meanwhile. All replies to commands
-    /// before must have been sent.
+    /// Awaits `wait` while sending push messages. All earlier replies must have been sent.
     pub(super) async fn attend<T>(&self, wait: impl Future<Output = T>) -> Result<T, Gone> {
         let mut wait = pin!(wait);
         loop {
@@ -408,15 +404,15 @@ impl Socket {
             }
             let sending = pin!(self.send_messages());
             match select(wait.as_mut(), sending).await {
-                // A message that has begun is sent to its end, or what follows it would be of it.
+                // Finish a partly sent message, or the stream would be corrupted.
                 Either::Left((done, sending)) => return sending.await.map(|()| done),
                 Either::Right((sent, _)) => sent?,
             }
         }
     }
 
-    /// Waits until the socket takes bytes again, or the connection is killed. What the client sends
-    /// meanwhile is taken: it may send all before it reads any.
+    /// Waits until the socket is writable or the connection is killed. Keeps receiving meanwhile,
+    /// since a client may send everything before it reads.
     pub(super) async fn writable(&self) -> Result<(), Gone> {
         std::future::poll_fn(|cx| {
             if self.client.is_killed() {
@@ -434,12 +430,12 @@ impl Socket {
 
     /// Whether the client has closed its end, or its connection was killed.
     pub(super) fn has_gone(&self) -> bool {
-        // What it has sent meanwhile stays to be read, so reading does not tell.
+        // Unread input may precede the EOF, so reading cannot detect it.
         self.client.is_killed() || self.stream.is_read_closed()
     }
 }
 
-/// Takes the first bytes away from `messages`.
+/// Removes the first `sent` bytes from `messages`.
 fn forget_sent(messages: &mut VecDeque<Piece>, mut sent: usize) {
     while let Some(message) = messages.front_mut().filter(|_| sent > 0) {
         let len = message.bytes().len();

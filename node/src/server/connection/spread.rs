@@ -1,9 +1,8 @@
-//! Where the data are spread over several shards: which of them a request goes to, and the replies of all
-//! in the order of the requests.
+//! Routes requests to shards and returns their replies in request order.
 //!
-//! A connection has one shard at a time, its *current* one: runs of reads and the pending batch are that shard's.
-//! When the next request is another's, the batch is put aside into a *lane*; once the replies are wanted the
-//! lanes of all shards are executed together.
+//! A connection has one *current* shard, to which its read runs and pending batch belong. When a
+//! request targets another shard, the batch is parked in a *lane*. When replies are needed, all
+//! lanes execute concurrently.
 
 use cairn_protocol::command::{CommandId, Spec};
 use cairn_protocol::ids::ShardId;
@@ -22,14 +21,14 @@ use crate::server::connection::thread::{Lane, Scratch};
 use crate::shard::batch::Batch;
 use crate::shard::batch::replies::Sent;
 
-/// What a client is told whose keys were nowhere for too long.
+/// The error for keys that have been unavailable for too long during a migration.
 pub(super) fn on_the_move() -> WireError {
     WireError::Static(
         "TRYAGAIN these keys are on their way from one shard to another: send the command again",
     )
 }
 
-/// Puts that in the place of a shard's refusal for keys that it lacks, whose code is only for other nodes.
+/// Replaces the internal wrong-shard error with one meant for clients.
 pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
     if Cause::of_reply(&reply) == Some(Cause::Elsewhere) {
         reply.clear();
@@ -40,16 +39,16 @@ pub(super) fn for_client(mut reply: Vec<u8>) -> Vec<u8> {
 
 /// Where a request is to be executed, seen from the connection's current shard.
 pub(super) enum Located {
-    /// Here, or it is about no key.
+    /// On the current shard, or the request has no keys.
     Here,
-    /// By another shard.
+    /// On another shard.
     There(Way),
-    /// By several.
+    /// On several shards.
     Several(Target),
 }
 
 impl Connection {
-    /// Takes note of whether the data are spread, and where.
+    /// Refreshes the cached routing table.
     pub(super) fn follow_table(&mut self) {
         let shards = &self.thread.shared.shards;
         if self.table.as_ref().map_or(0, |(version, _)| *version) == shards.version() {
@@ -57,12 +56,13 @@ impl Connection {
         }
         let version = shards.version();
         self.table = shards.is_spread().then(|| (version, shards.table()));
-        // The way to the same shard may be another by now.
+        // The route to the current shard may have changed.
         let current = self.current.take();
         self.current = current.and_then(|current| self.table()?.way(current.shard()).cloned());
     }
 
-    /// Waits until this node knows that the data are spread, which another has told already.
+    /// Waits for this node to get a routing table, after another node has shown that the data is
+    /// sharded.
     async fn await_table(&mut self) {
         let start = clock::now();
         while self.table.is_none() && start.elapsed() < PATIENCE {
@@ -77,14 +77,14 @@ impl Connection {
         self.table.as_ref().map(|(_, table)| &**table)
     }
 
-    /// The way to whoever has a unit.
+    /// Returns the route to the shard that owns `unit`.
     pub(super) fn way_of(&self, unit: Unit) -> Option<Way> {
         let table = self.table()?;
         table.way(table.holder(unit)).cloned()
     }
 
-    /// The shard for a request among others that are pending: those about the same keys go the same way, though
-    /// somebody has learnt of another meanwhile, so that they stay in order.
+    /// Returns the shard for `unit`. Pending requests for one unit keep the same route even if its
+    /// owner changes, which preserves their order.
     fn holder_in_order(&mut self, scratch: &Scratch, unit: Unit) -> Option<ShardId> {
         let table = self.table()?;
         let holder = table.holder(unit);
@@ -97,10 +97,10 @@ impl Connection {
         Some(*self.taken_ways.entry(unit).or_insert(holder))
     }
 
-    /// Where a request is to be executed.
+    /// Determines where a request executes.
     ///
     /// # Errors
-    /// What its client is told if that is nowhere.
+    /// The request cannot be routed.
     pub(super) fn locate(
         &mut self,
         scratch: &Scratch,
@@ -125,7 +125,7 @@ impl Connection {
         })
     }
 
-    /// Has the following requests go to another shard.
+    /// Switches the current shard, parking the pending batch.
     pub(super) fn turn_to(&mut self, scratch: &mut Scratch, way: Way) {
         if scratch.is_busy() {
             scratch.park(&self.current.take().unwrap_or_else(|| self.current()));
@@ -134,8 +134,8 @@ impl Connection {
         self.current = Some(way);
     }
 
-    /// Takes note that the current shard does not have the keys of a command, and goes where they may be; false once
-    /// they have been nowhere for too long. To be asked again and again.
+    /// Records that the current shard does not own `unit`, and switches to the next candidate.
+    /// Called in a retry loop; returns false on timeout.
     pub(super) async fn turn_away(&mut self, unit: Unit, since: std::time::Instant) -> bool {
         if self.current.is_none() {
             self.await_table().await;
@@ -149,7 +149,7 @@ impl Connection {
         self.current.is_some() && since.elapsed() < PATIENCE
     }
 
-    /// The same for a command that is executed by itself.
+    /// Like `turn_away`, for the keys of a single command.
     pub(super) async fn goes_elsewhere(
         &mut self,
         spec: &'static Spec,
@@ -162,7 +162,8 @@ impl Connection {
         }
     }
 
-    /// The reply of whichever shard has a unit to the one command that `fill` puts into a batch.
+    /// Executes the single command built by `fill` on the shard that owns `unit`, and returns its
+    /// reply.
     pub(super) async fn ask_holder(
         &mut self,
         unit: Unit,
@@ -182,12 +183,12 @@ impl Connection {
         }
     }
 
-    /// Whether the replies of the only batch cannot be taken as they are.
+    /// Whether a single batch's replies need filtering or rerouting.
     pub(super) fn must_assemble(&self, scratch: &Scratch) -> bool {
         !scratch.muted.is_empty() || scratch.submission.batch().is_elsewhere()
     }
 
-    /// Takes the replies of the only batch, which was executed, one by one.
+    /// Collects the replies of a single executed batch one by one.
     pub(super) async fn settle_lane(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
         if self.current.is_none() {
             self.await_table().await;
@@ -198,7 +199,7 @@ impl Connection {
         self.assemble(scratch, lanes, order).await
     }
 
-    /// Executes what is pending for several shards, and takes the replies in the order of the requests.
+    /// Executes all lanes and collects their replies in request order.
     pub(super) async fn settle_lanes(&mut self, scratch: &mut Scratch) -> Result<(), Gone> {
         scratch.park(&self.current());
         let (mut lanes, order) =
@@ -215,7 +216,7 @@ impl Connection {
         self.assemble(scratch, lanes, order).await
     }
 
-    /// Takes the replies of executed lanes, so many of each in that order.
+    /// Interleaves the replies of executed lanes according to `order`.
     pub(super) async fn assemble(
         &mut self,
         scratch: &mut Scratch,
@@ -247,7 +248,7 @@ impl Connection {
         Ok(())
     }
 
-    /// All replies of a lane, each with its end, and what is to be asked elsewhere.
+    /// Returns a lane's replies, their boundaries and the commands to reroute.
     async fn answer_of(&self, lane: &Lane) -> Result<LaneReplies, Gone> {
         let take = |batch: &mut Batch, replies: &mut Vec<u8>| {
             take_replies(&self.thread, batch, replies);
@@ -255,7 +256,7 @@ impl Connection {
         take_lane(&lane.way, &lane.submission, take).await.map_err(|_| Gone)
     }
 
-    /// Has a command executed that another shard has the keys of, wherever they are by now; its reply.
+    /// Retries a command on the shard that now owns its keys, and returns the reply.
     async fn ask_elsewhere(&mut self, sent: &Sent) -> Result<Vec<u8>, Gone> {
         let refuse = |error: &WireError, proto| {
             let mut reply = Vec::new();

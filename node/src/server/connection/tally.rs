@@ -1,4 +1,4 @@
-//! The effects and costs of commands: counted for INFO, kept for SLOWLOG and COMMANDLOG.
+//! Command statistics for INFO, SLOWLOG and COMMANDLOG.
 
 use cairn_protocol::command::keys::keys_of;
 use cairn_protocol::command::{Flags, Spec, resolve};
@@ -24,8 +24,8 @@ impl Connection {
         (0..EXACT_BELOW_US).contains(&threshold)
     }
 
-    /// Takes note of commands that have run: they took `nanos` together, and were answered `reply_bytes`. Mostly
-    /// nobody wants to know, and then `commands` is not called.
+    /// Charges and records commands that took `nanos` and produced `reply_bytes` in total.
+    /// `commands` is called only if a log or statistic needs the details.
     pub(super) fn note_ran<'a, C>(
         &self,
         nanos: u64,
@@ -38,7 +38,7 @@ impl Connection {
         self.note_waited(nanos, reply_bytes, commands);
     }
 
-    /// The same of commands that may have waited for most of that time.
+    /// Like `note_ran`, but does not charge the time, which may be mostly waiting.
     pub(super) fn note_waited<'a, C>(
         &self,
         nanos: u64,
@@ -61,13 +61,13 @@ impl Connection {
         }
     }
 
-    /// The same of a batch that is done.
+    /// Charges and records a finished batch.
     pub(super) fn note_batch(&self, batch: &Batch) {
         self.note_refusals(batch);
         self.note_ran(batch.apply_nanos(), batch.reply_bytes(), || batch.ran());
     }
 
-    /// Whether somebody wants to know what commands are answered so many bytes, or what all of them take.
+    /// Whether the large reply log, slot statistics or hot key tracking need per-command details.
     pub(super) fn notes_use(&self, reply_bytes: usize) -> bool {
         let settings = self.thread.settings();
         reply_bytes as u64 >= settings.reply_larger_than
@@ -75,8 +75,8 @@ impl Connection {
             || self.thread.shared.hot_keys.is_on()
     }
 
-    /// Keeps for COMMANDLOG what was answered much, and counts for CLUSTER SLOT-STATS and HOTKEYS what commands that
-    /// took `nanos` together have taken each.
+    /// Logs large replies for COMMANDLOG, and records usage for CLUSTER SLOT-STATS and HOTKEYS.
+    /// `nanos` is divided evenly among the commands.
     #[cold]
     pub(super) fn note_use(&self, nanos: u64, commands: &[Ran<'_>]) {
         let (settings, shared) = (self.thread.settings(), &self.thread.shared);
@@ -98,7 +98,7 @@ impl Connection {
         if settings.slot_metrics.is_some() {
             for ran in commands {
                 let mut slots = keys(ran).into_iter().map(|at| slot_of(&ran.argv[at]));
-                // As Redis Cluster has it, a command is about one slot or none.
+                // As in Redis Cluster, a command counts for at most one slot.
                 if let Some(slot) = slots.next()
                     && slots.all(|other| other == slot)
                 {
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Keeps for COMMANDLOG what has come that is large itself.
+    /// Logs large requests for COMMANDLOG.
     #[cold]
     pub(super) fn note_large_requests(&self, requests: Requests<'_>) {
         let settings = self.thread.settings();
@@ -153,8 +153,8 @@ impl Connection {
         }
     }
 
-    /// Keeps what was slow for SLOWLOG and LATENCY: `commands` are those that took `nanos` together. Each is
-    /// kept when they were slow on average, else the first of them, with a word on the others.
+    /// Records `commands`, which took `nanos` in total, for SLOWLOG and LATENCY. Logs each if their
+    /// average is slow, and otherwise only the first, annotated with the run's length.
     #[cold]
     fn note_slow(&self, nanos: u64, mut commands: Vec<Ran<'_>>) {
         commands.retain(|ran| is_kept(ran.spec));
@@ -182,27 +182,27 @@ impl Connection {
         }
     }
 
-    /// Keeps for LATENCY what took as long as it watches for.
+    /// Records a LATENCY sample if it reaches the threshold.
     pub(super) fn note_latency(&self, event: Event, nanos: u64) {
         let threshold_ms = self.thread.settings().latency_threshold_ms;
         self.thread.shared.latency.note(event, nanos, threshold_ms);
     }
 
-    /// Whether LATENCY keeps what takes so long.
+    /// Whether `nanos` reaches the latency monitor's threshold.
     pub(super) fn is_late(&self, nanos: u64) -> bool {
         let threshold_ms = self.thread.settings().latency_threshold_ms;
         threshold_ms > 0 && nanos / 1_000_000 >= threshold_ms
     }
 
-    /// Whether SLOWLOG keeps what takes so long.
+    /// Whether `nanos` reaches the slow log's threshold.
     pub(super) fn is_slow(&self, nanos: u64) -> bool {
         let threshold = u64::try_from(self.thread.settings().slowlog_slower_than_us);
         threshold.is_ok_and(|threshold| nanos / 1000 >= threshold)
     }
 }
 
-/// Moves the replies of a batch that is done to `out` and counts what it did; returns how long that
-/// took.
+/// Moves a finished batch's replies to `out` and records its statistics. Returns its execution time
+/// in nanoseconds.
 pub(super) fn take_replies(thread: &Thread, batch: &mut Batch, out: &mut Vec<u8>) -> u64 {
     let (count, nanos) = (batch.commands().len(), batch.apply_nanos());
     let mut refused: Vec<&Spec> = batch.failed().iter().filter_map(was_refused).collect();
@@ -229,7 +229,7 @@ pub(super) fn take_replies(thread: &Thread, batch: &mut Batch, out: &mut Vec<u8>
     nanos
 }
 
-/// A command that found no room: as in Redis it counts as refused, and not as run.
+/// As in Redis, a command denied for lack of memory counts as rejected, not executed.
 fn was_refused((spec, code): &(&'static Spec, String)) -> Option<&'static Spec> {
     let is_refused = code == "OOM" && spec.flags.contains(Flags::DENYOOM);
     is_refused.then_some(*spec)

@@ -19,7 +19,7 @@ use crate::server::connection::{Answered, Moved, READ_BYTES};
 use crate::server::net::long_buffers::LongBuffers;
 use crate::shard::batch::Submission;
 
-/// Capacity above which a buffer does not stay with its set.
+/// Buffers with more capacity than this are not pooled with their set.
 const KEEP_BYTES: usize = 1 << 20;
 
 /// The lanes that a set keeps for later pipelines, and the bytes of each.
@@ -34,49 +34,50 @@ const KEEP_SCRATCHES: usize = 64;
 pub struct Accepted {
     /// The socket, non-blocking.
     pub stream: std::net::TcpStream,
-    /// What was agreed on with the client, if it speaks TLS.
+    /// The TLS session, if any.
     pub tls: Option<Box<ServerConnection>>,
-    /// Its entry among the connections, made when it was accepted so that they are counted right.
+    /// The registry entry, created at accept time so that the client count is accurate.
     pub client: Arc<Client>,
 }
 
-/// A connection that a thread gets.
+/// A connection assigned to a thread.
 #[derive(Debug)]
 pub enum Arrival {
-    /// It is new.
+    /// Newly accepted.
     New(Accepted),
-    /// Another thread had it.
+    /// Moved from another thread.
     Moved(Box<Moved>),
 }
 
-/// What a connection needs while it works on a batch.
+/// Buffers that a connection borrows while it processes a batch.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
-    /// Bytes as they came.
+    /// Raw input.
     pub input: Vec<u8>,
-    /// Where the requests lie in them.
+    /// The positions of the requests in `input`.
     pub frames: Frames,
     /// Replies to be sent.
     pub out: Vec<u8>,
-    /// Writes on their way.
+    /// The pending batch.
     pub submission: Arc<Submission>,
     /// Whether the submission's batch holds anything.
     pub pending: bool,
-    /// Commands of it whose replies are dropped once all are there: only where data are spread.
+    /// Indexes of batched commands whose replies are dropped afterwards. Used only with several
+    /// shards.
     pub muted: Vec<usize>,
-    /// What is pending for other shards.
+    /// Parked batches for other shards.
     pub lanes: Vec<Lane>,
-    /// In which order the replies are wanted: of which lane, and up to which of its commands.
+    /// The reply order, as pairs of a lane and an end index in that lane.
     pub order: Vec<(usize, usize)>,
-    /// Empty submissions for the next lanes, with the room that earlier ones needed.
+    /// Empty submissions whose capacity later lanes reuse.
     spare: Vec<Arc<Submission>>,
-    /// The leaders' answers for the reads at hand.
+    /// Read indexes for the current requests.
     pub read_indexes: ReadIndexes,
     /// Reads of the run that is being timed.
     pub(super) run: Vec<Answered>,
 }
 
-/// What is pending for one of several shards.
+/// The parked batch of one shard.
 #[derive(Debug)]
 pub(crate) struct Lane {
     pub way: Way,
@@ -86,13 +87,13 @@ pub(crate) struct Lane {
 }
 
 impl Scratch {
-    /// Whether some replies are still to come, so that those behind them have to wait.
+    /// Whether replies are outstanding, so that later ones must wait.
     #[inline]
     pub fn is_busy(&self) -> bool {
         self.pending || !self.lanes.is_empty()
     }
 
-    /// Puts the pending batch aside, which is for `current`.
+    /// Parks the pending batch in the lane of `current`.
     pub fn park(&mut self, current: &Way) {
         let at = self.lanes.iter().position(|lane| lane.way.shard() == current.shard());
         let at = at.unwrap_or_else(|| {
@@ -111,7 +112,7 @@ impl Scratch {
         self.pending = false;
     }
 
-    /// Goes on with what was put aside for a shard, if anything was.
+    /// Resumes a shard's parked batch, if any.
     pub fn unpark(&mut self, way: &Way) {
         let lane = self.lanes.iter_mut().find(|lane| lane.way.shard() == way.shard());
         if let Some(lane) = lane {
@@ -152,10 +153,10 @@ impl Scratch {
     }
 }
 
-/// What the connections of one thread share.
+/// State shared by the connections of one I/O thread.
 #[derive(Debug)]
 pub(crate) struct Thread {
-    /// Its place among the io threads.
+    /// The thread's index.
     pub number: usize,
     pub shared: Arc<Shared>,
     pub stats: Arc<Stats>,
@@ -164,14 +165,14 @@ pub(crate) struct Thread {
     // Boxed so that a connection's future, which holds one while it works, stays small.
     #[allow(clippy::vec_box)]
     scratches: RefCell<Vec<Box<Scratch>>>,
-    /// How many its connections have now.
+    /// Number of buffer sets currently borrowed.
     scratches_taken: Cell<usize>,
-    /// The buffers of long requests that are answered.
+    /// Reusable buffers for large requests.
     pub long_buffers: LongBuffers,
     seeds: RefCell<Seeds>,
-    /// Clients that this thread's have published something to.
+    /// Subscribers to wake after this thread's connections have published.
     pub wake_list: WakeList,
-    /// Connections that have looked for a place since they were last to.
+    /// Round-robin counter for rebalancing connections.
     placed: Cell<usize>,
 }
 
@@ -192,14 +193,14 @@ impl Thread {
         })
     }
 
-    /// The thread that the next connection goes to which looks for a place: they spread evenly.
+    /// Returns the thread for the next rebalanced connection, round-robin.
     pub fn next_place(&self) -> usize {
         let placed = self.placed.replace(self.placed.get().wrapping_add(1));
         placed % self.shared.io_threads.serving().max(1)
     }
 
-    /// The settings, fetched anew only after they have changed; this thread's own copy, so that no
-    /// count is shared with others.
+    /// Returns this thread's copy of the settings, refreshed after a change. The copy avoids a
+    /// contended reference count.
     pub fn settings(&self) -> Rc<Settings> {
         let version = self.shared.config.version();
         if self.settings_version.replace(version) != version {
@@ -213,25 +214,25 @@ impl Thread {
         self.seeds.borrow_mut().next_seed()
     }
 
-    /// Buffers to work with.
+    /// Borrows a set of buffers.
     pub fn take_scratch(&self) -> Box<Scratch> {
         self.scratches_taken.set(self.scratches_taken.get() + 1);
         self.scratches.borrow_mut().pop().unwrap_or_else(Scratch::fresh)
     }
 
-    /// Whether so few are taken that a connection may keep its own for a while: more than are kept would have
-    /// to be made anew each time.
+    /// Whether a connection may hold its buffers across a yield. Sets beyond the pool's size would
+    /// be reallocated each time.
     pub fn has_scratches_to_spare(&self) -> bool {
         self.scratches_taken.get() < KEEP_SCRATCHES
     }
 
-    /// Drops buffers that nobody else may get.
+    /// Drops buffers that must not be reused.
     pub fn drop_scratch(&self, scratch: Box<Scratch>) {
         self.scratches_taken.set(self.scratches_taken.get() - 1);
         drop(scratch);
     }
 
-    /// Gives them back, emptied.
+    /// Clears the buffers and returns them to the pool.
     pub fn put_scratch(&self, mut scratch: Box<Scratch>) {
         self.scratches_taken.set(self.scratches_taken.get() - 1);
         scratch.reset(&self.long_buffers);

@@ -1,8 +1,8 @@
 //! Queueing after MULTI, and EXEC.
 //!
-//! A transaction that writes is one operation of the log, applied under one hold of the lock. What
-//! of it the server answers is answered right after that, at its place among the replies. One that
-//! only reads runs under one hold of the read lock, or on a pinned root.
+//! A transaction that writes is one log operation, applied atomically. Its server commands run
+//! right afterwards, and their replies are merged in order. A read-only transaction runs under one
+//! acquisition of the read lock, or on a pinned root.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -38,7 +38,7 @@ pub(super) struct Parts {
     effects: Effects,
     /// How long they took.
     nanos: u64,
-    /// A read was not answered.
+    /// A read was deferred to the slow path.
     deferred: bool,
 }
 
@@ -72,7 +72,7 @@ impl Parts {
 
 /// How EXEC ended.
 pub(super) enum Executed {
-    /// The replies of what the engine answers.
+    /// Executed, with the engine's replies.
     Done(Parts),
     /// Nothing was executed: a watched key had changed.
     Broken,
@@ -104,7 +104,7 @@ impl Connection {
         }
     }
 
-    /// What a refused request does to the transaction that is being queued, and the reply.
+    /// Fails the open transaction because a request was rejected, and returns the error to send.
     pub(super) fn spoil(&mut self, refusal: WireError) -> WireError {
         if refusal == WireError::WrongArity(CommandId::Exec.spec().name) {
             self.session.queue = None;
@@ -121,7 +121,7 @@ impl Connection {
         refusal
     }
 
-    /// WATCH: here, and where the shard is led.
+    /// Runs WATCH locally and on the shard's leader.
     pub(super) async fn watch(&mut self, scratch: &mut Scratch, argv: Argv<'_>) -> After {
         let thread = Rc::clone(&self.thread);
         let (shard, spec) = (self.current(), CommandId::Watch.spec());
@@ -133,7 +133,7 @@ impl Connection {
         }
         let first = self.session.watching.is_none();
         if let Some(forgetting) = self.forgetting.take() {
-            // It must not come behind what is watched now.
+            // An earlier unwatch must not arrive after this watch.
             let _ = forgetting.await;
         }
         let after = commands::execute(&mut self.context(&thread), spec, argv, &mut scratch.out);
@@ -153,8 +153,8 @@ impl Connection {
         after
     }
 
-    /// Has the node that was told what this client watches told that it does not any more. Nobody
-    /// waits for that but the next WATCH.
+    /// Clears this client's watches on the remote leader in the background. Only the next WATCH
+    /// waits for that.
     pub(super) fn forget(&mut self) {
         if self.told_to_watch.replace(false) {
             let (watched, number) = (self.watched.take(), self.number());
@@ -169,7 +169,7 @@ impl Connection {
         }
     }
 
-    /// Whether EXEC needs nothing but its place in the log, like any write.
+    /// Whether EXEC can be batched like an ordinary write.
     pub(super) fn exec_is_plain(&self) -> bool {
         let plain = |queue: &Queue| {
             !queue.has_failed()
@@ -177,13 +177,13 @@ impl Connection {
                 && queue.bytes() < SUBMIT_BYTES
                 && queue.writes()
         };
-        // What scripts read may have to be noted.
+        // The reads of scripts may need tracking.
         let is_noted = |queue: &Queue| self.session.tracked.is_some() && queue.holds_scripts();
         let queue = self.session.queue.as_deref().filter(|queue| !is_noted(queue));
         self.session.watching.is_none() && queue.is_some_and(plain)
     }
 
-    /// Adds a plain EXEC to the pending batch; returns the bytes that this now holds.
+    /// Adds a plain EXEC to the pending batch and returns the batch's new size in bytes.
     pub(super) fn queue_exec(&mut self, scratch: &mut Scratch) -> usize {
         let Some(queue) = self.session.queue.take() else { return 0 };
         let silent = self.drops_reply(scratch);
@@ -193,7 +193,7 @@ impl Connection {
         super::advance::weight_bytes(&batch)
     }
 
-    /// EXEC, when all before it is answered.
+    /// Runs EXEC. All earlier requests must have finished.
     pub(super) async fn exec(&mut self, scratch: &mut Scratch) -> After {
         let proto = self.session.proto;
         let mut refuse = |text| Writer::new(&mut scratch.out, proto).error_text(text);
@@ -201,7 +201,7 @@ impl Connection {
             refuse("ERR EXEC without MULTI");
             return After::Continue;
         };
-        // However it ends, nothing is watched any more.
+        // EXEC always clears the watches.
         let watching = self.session.watching.take();
         if queue.has_failed() {
             refuse("EXECABORT Transaction discarded because of previous errors.");
@@ -212,7 +212,7 @@ impl Connection {
                 self.current.as_ref().is_none_or(|current| current.shard() == watched.shard());
             if !is_theirs && queue.engine_commands().next().is_some() {
                 let mut w = Writer::new(&mut scratch.out, proto);
-                // What is watched may have moved, and nobody knows whether it has changed there.
+                // The watched keys may have migrated and changed unnoticed.
                 let is_known = self.thread.shared.shards.version() == self.watched_version;
                 match !is_known || self.table().is_some_and(|table| table.is_moving) {
                     true => return self.answer_broken(scratch, &queue).await,
@@ -235,7 +235,7 @@ impl Connection {
             match executed {
                 Executed::Elsewhere => {
                     if watching.is_some() {
-                        // What is watched has gone to another shard, which knows nothing of that.
+                        // The watched keys migrated to a shard that does not have the watch.
                         break Executed::Broken;
                     }
                     let unit = target::of_transaction(queue.ops()).ok().flatten();

@@ -1,4 +1,4 @@
-//! The memory that a connection holds, and which connections go when all hold too much.
+//! Per-connection memory accounting and client eviction.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,19 +11,19 @@ impl Client {
         self.kept_bytes.store(bytes as u64, Relaxed);
     }
 
-    /// Those bytes, with its names.
+    /// Returns the bytes of retained session state, including the client's names.
     pub fn kept_bytes(&self) -> u64 {
         self.kept_bytes.load(Relaxed) + self.names_bytes.load(Relaxed)
     }
 
-    /// The same with its requests, replies and messages that are on their way.
+    /// Returns the retained bytes plus buffered requests, replies and messages.
     pub fn memory_bytes(&self) -> u64 {
         self.kept_bytes()
             + self.query_bytes.load(Relaxed)
             + self.waiting_bytes().max(self.outbox.waiting_bytes())
     }
 
-    /// Whether CLIENT NO-EVICT spares it. A tenant's word does not count.
+    /// Whether CLIENT NO-EVICT exempts the client. Ignored for tenants.
     pub fn is_spared(&self) -> bool {
         self.no_evict.load(Relaxed) && self.tenant().is_none()
     }

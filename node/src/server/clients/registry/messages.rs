@@ -1,4 +1,4 @@
-//! What a client is told without having asked for it just now, and how much of that may wait.
+//! Push messages to a client, and their output buffer limits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,35 +12,36 @@ use crate::server::clients::outbox::{Message, Put};
 use crate::server::clients::wake_list::WakeList;
 
 impl Client {
-    /// Takes note of how many channels, patterns or shard channels it subscribes to.
+    /// Records the number of channel, pattern or shard channel subscriptions.
     pub fn note_subscriptions(&self, subject: Subject, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.subscriptions[subject as usize].store(count, Ordering::Relaxed);
     }
 
-    /// Takes note of whom it has told of changed keys, 0 for itself; None if it keeps none.
+    /// Records the tracking mode. `redirect` is the invalidation target, 0 for the client itself,
+    /// or `None` if tracking is off.
     pub fn note_tracking(&self, redirect: Option<u64>, is_broadcast_to: bool) {
         self.redirect.store(redirect.map_or(-1, |id| id as i64), Ordering::Relaxed);
         self.is_broadcast_to.store(is_broadcast_to, Ordering::Relaxed);
         self.is_redirect_broken.store(false, Ordering::Relaxed);
     }
 
-    /// Takes note that whoever was to be told in its place is gone.
+    /// Records that the redirect target has disconnected.
     pub fn note_broken_redirect(&self) {
         self.is_redirect_broken.store(true, Ordering::Relaxed);
     }
 
-    /// Whether whoever was to be told in its place is gone.
+    /// Whether the redirect target has disconnected.
     pub fn is_redirect_broken(&self) -> bool {
         self.is_redirect_broken.load(Ordering::Relaxed)
     }
 
-    /// Takes note of whether it is shown what is executed.
+    /// Records whether the client is in MONITOR mode.
     pub fn note_monitoring(&self, monitors: bool) {
         self.monitors.store(monitors, Ordering::Relaxed);
     }
 
-    /// Whether it is shown what all clients have executed.
+    /// Whether the client is in MONITOR mode.
     pub fn monitors(&self) -> bool {
         self.monitors.load(Ordering::Relaxed)
     }
@@ -61,7 +62,7 @@ impl Client {
         if subscribes { Class::PubSub } else { Class::Normal }
     }
 
-    /// How much may wait for it.
+    /// Returns the output buffer limit of the client's class.
     pub fn output_limit(&self, limits: &OutputLimits) -> OutputLimit {
         match self.class() {
             Class::Normal => limits.normal,
@@ -70,13 +71,13 @@ impl Client {
         }
     }
 
-    /// Has it sent a message. False when it is being closed, perhaps because it has taken too few of
-    /// those before.
+    /// Queues a message and wakes the connection. Returns false if the client is closing, possibly
+    /// because its buffer overflowed.
     pub fn tell(&self, message: &mut Message<'_>, limits: &OutputLimits) -> bool {
         self.tell_and(message, limits, || self.wake())
     }
 
-    /// The same, along with whatever else it is told before the list is gone through.
+    /// Queues a message, deferring the wakeup to `wake_list`.
     pub fn tell_with_others(
         self: &Arc<Self>,
         message: &mut Message<'_>,
@@ -102,8 +103,8 @@ impl Client {
         !self.is_killed()
     }
 
-    /// For how many milliseconds more than `most` bytes of messages have waited for it, as far as was
-    /// seen. To be called every now and then; 0 is no limit.
+    /// Returns how long the outbox has exceeded the soft limit `most` (0 means unlimited). Must be
+    /// called periodically.
     pub fn crowded_ms(&self, now: Instant, most: u64) -> u64 {
         if most == 0 || self.outbox.waiting_bytes() <= most {
             self.crowded_since_ms.store(0, Ordering::Relaxed);

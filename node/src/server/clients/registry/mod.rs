@@ -1,7 +1,8 @@
-//! Who is connected: what CLIENT LIST prints, what CLIENT KILL looks for.
+//! The registry of connected clients, used by CLIENT LIST and CLIENT KILL.
 //!
-//! A connection's task alone writes its [`Client`]; others read it, or mark it as killed and wake
-//! the task. What changes with each batch is a relaxed atomic on a line of the connection's own.
+//! Only a connection's own task writes its [`Client`]; other tasks read it, or mark it as killed
+//! and wake the task. Per-batch state is kept in relaxed atomics on the connection's own cache
+//! lines.
 
 mod memory;
 mod messages;
@@ -26,7 +27,7 @@ use super::outbox::Outbox;
 use crate::ops::clock;
 use crate::server::acl::user::{DEFAULT, User};
 
-/// What a client says of itself.
+/// A client's user name and self-reported names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     /// The user that it has logged in as.
@@ -42,7 +43,7 @@ pub struct Names {
 /// One connection as others see it.
 #[derive(Debug)]
 pub struct Client {
-    /// Rising over the node's life, never used twice.
+    /// Increasing, and unique within the process.
     pub id: u64,
     /// The peer.
     pub address: SocketAddr,
@@ -50,49 +51,49 @@ pub struct Client {
     pub local: SocketAddr,
     /// The path, if it came by the Unix socket.
     pub unixsocket: Option<String>,
-    /// It has come by that socket, and runs as the node's user or as root: it can reach the node's files anyway.
+    /// Connected by Unix socket as the node's OS user or root, so it can access the node's files
+    /// anyway.
     pub is_own_user: bool,
-    /// The socket's number in this process.
+    /// The socket's file descriptor.
     pub fd: i32,
     /// Which io thread serves it.
     pub io_thread: AtomicUsize,
     /// When it was accepted.
     pub since: Instant,
-    /// What it is sent without having asked for it just now.
+    /// Queued push messages.
     pub outbox: Outbox,
     /// How many channels, patterns and shard channels it subscribes to, by `Subject`.
     subscriptions: [AtomicU32; 3],
-    /// Since when more messages wait for it than its class may have for long, in milliseconds after
-    /// `since`; 0: fewer do.
+    /// When the outbox exceeded the soft limit, in milliseconds after `since`; 0 while below it.
     crowded_since_ms: AtomicU64,
-    /// Whom it has told of changed keys, 0 for itself; -1: it keeps none.
+    /// The client that receives its invalidations: 0 for itself, -1 if tracking is off.
     redirect: AtomicI64,
-    /// Whoever that was is gone.
+    /// The redirect target has disconnected.
     is_redirect_broken: AtomicBool,
-    /// It is told of keys by how they begin.
+    /// Tracking is in BCAST mode.
     is_broadcast_to: AtomicBool,
     monitors: AtomicBool,
-    /// None unless it has asked for notices of maintenance.
+    /// `None` unless maintenance notifications are enabled.
     moving_endpoint: Mutex<Option<EndpointType>>,
     names: Mutex<Names>,
-    /// Its user, with the rules by which it was last judged.
+    /// The user, as of the last permission check.
     user: Mutex<Option<Arc<User>>>,
-    /// The databases in which it has waited or watched last by CAIRN.IN with a name.
+    /// The named databases in which it last blocked or watched through CAIRN.IN.
     awaited: Mutex<BTreeSet<u64>>,
     waker: Mutex<Option<Waker>>,
     task: Mutex<Option<AbortHandle>>,
     killed: AtomicBool,
     /// It is killed, and gets no more replies.
     is_hung_up: AtomicBool,
-    /// Whether it waits for a key, and how that is to end: see [`Client::block`].
+    /// The blocking state; see [`Client::block`].
     blocked: AtomicU8,
-    /// What its user may do has changed, and with that perhaps what it may wait for.
+    /// The user's permissions changed, so a blocking command must be rechecked.
     is_to_judge: AtomicBool,
-    /// CLIENT PAUSE has it wait.
+    /// Suspended by CLIENT PAUSE.
     paused: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
-    /// It says that it follows redirections.
+    /// The client has announced that it follows redirects.
     follows: AtomicBool,
     resp3: AtomicBool,
     db: AtomicU64,
@@ -103,14 +104,16 @@ pub struct Client {
     watched: AtomicU64,
     /// Milliseconds after `since` of the last bytes from the client.
     active_ms: AtomicU64,
-    /// What it sent is being answered, and when that was last seen, in the same milliseconds.
+    /// Whether a request is being served, and when that was last observed (milliseconds after
+    /// `since`).
     is_answered: AtomicBool,
     answered_ms: AtomicU64,
-    /// Since when its batch waits for a shard, in the same milliseconds plus one; 0: none does.
+    /// When its batch began waiting for a shard, in milliseconds after `since` plus one; 0 if none
+    /// is waiting.
     shard_wait_since_ms: AtomicU64,
     /// Bytes of an incomplete request.
     query_bytes: AtomicU64,
-    /// Bytes of replies that wait to be taken, and since when in milliseconds after `since`.
+    /// Bytes of unsent replies, and since when (milliseconds after `since`).
     output_bytes: AtomicU64,
     output_since_ms: AtomicU64,
     kept_bytes: AtomicU64,
@@ -118,25 +121,25 @@ pub struct Client {
     /// [`Client::memory_bytes`] and [`Client::kept_bytes`] as its tenant's account knows them.
     pub(super) counted_bytes: AtomicU64,
     pub(super) counted_kept_bytes: AtomicU64,
-    /// It has to log in, and has not.
+    /// Authentication is required and still pending.
     pub lacks_login: AtomicBool,
 }
 
 /// The kind of address that a client wants to be sent to when its node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointType {
-    /// One in the nodes' network.
+    /// An address in the nodes' network.
     Internal,
-    /// A public one.
+    /// A public address.
     External,
-    /// None: it uses its own again.
+    /// No address: the client reconnects to its configured one.
     None,
 }
 
 /// How CLIENT UNBLOCK ends a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblock {
-    /// As if the client had waited for as long as it wanted to.
+    /// As if the timeout had expired.
     Timeout,
     /// With an error.
     Error,
@@ -148,7 +151,7 @@ const BLOCKED: u8 = 1;
 const TO_TIME_OUT: u8 = 2;
 const TO_FAIL: u8 = 3;
 
-/// What changes with each batch.
+/// Client state that is updated after each batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Activity {
     /// The database in use.
@@ -238,19 +241,20 @@ impl Client {
         database::shown_at(self.tenant(), self.db.load(Ordering::Relaxed))
     }
 
-    /// Takes note of who it is, or of what has become of that user.
+    /// Sets the client's user, after a login or an ACL change.
     pub fn set_user(&self, user: &Arc<User>) {
         *self.user.lock() = Some(Arc::clone(user));
     }
 
-    /// Takes note of the number of a name in that user's rules.
+    /// Records the number that a database name in the user's rules resolved to.
     pub fn learn_number(&self, name: &[u8], db: u64) {
         if let Some(user) = &mut *self.user.lock() {
             *user = user.with_numbers(|known| (known == name).then_some(db));
         }
     }
 
-    /// Takes note that it waits or watches in a named database, `beside` those that it did so in before or not.
+    /// Records a named database in which the client blocks or watches. Replaces earlier ones unless
+    /// `beside`.
     pub fn note_awaited(&self, db: u64, beside: bool) {
         let mut awaited = self.awaited.lock();
         if !beside {
@@ -272,12 +276,12 @@ impl Client {
         held.into_iter().map(database::family).collect()
     }
 
-    /// What it calls itself.
+    /// Returns the client's names.
     pub fn names(&self) -> Names {
         self.names.lock().clone()
     }
 
-    /// Changes what it calls itself.
+    /// Updates the client's names.
     pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
         let mut names = self.names.lock();
         change(&mut names);
@@ -308,7 +312,7 @@ impl Client {
         self.watched.store(activity.watched as u64, Ordering::Relaxed);
     }
 
-    /// Keys that it watches.
+    /// Returns the number of watched keys.
     pub fn watched(&self) -> u64 {
         self.watched.load(Ordering::Relaxed)
     }
@@ -318,29 +322,29 @@ impl Client {
         self.query_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Notes how many bytes of replies the client has yet to take; called when that changes.
+    /// Records the bytes of unsent replies. Called whenever that changes.
     pub fn note_output(&self, now: Instant, bytes: usize) {
         self.output_since_ms.store(self.age_ms(now), Ordering::Relaxed);
         self.output_bytes.store(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Notes that the client has taken some of what was sent, though there is no room for more yet.
+    /// Records that the client is reading, although the socket is not writable yet.
     pub fn note_taking(&self, now: Instant) {
         self.output_since_ms.store(self.age_ms(now), Ordering::Relaxed);
     }
 
-    /// Notes whether what it sent is being answered.
+    /// Records whether a request is being served.
     pub fn set_answered(&self, is_answered: bool) {
         self.is_answered.store(is_answered, Ordering::Relaxed);
     }
 
-    /// Whether what it sent is being answered.
+    /// Whether a request is being served.
     pub fn is_being_answered(&self) -> bool {
         self.is_answered.load(Ordering::Relaxed)
     }
 
-    /// Begins its idle time anew if it is being answered at `now`: it waits for the node, not the node
-    /// for it. To be called every now and then.
+    /// Resets the idle time while a request is being served, since the client is then waiting for
+    /// the node. Called periodically.
     pub fn look(&self, now: Instant) {
         if self.is_answered.load(Ordering::Relaxed) {
             self.answered_ms.store(self.age_ms(now), Ordering::Relaxed);
@@ -354,7 +358,7 @@ impl Client {
         self.age_ms(now).saturating_sub(active_ms.max(answered_ms))
     }
 
-    /// Notes since when its batch waits for a shard; None once that is over.
+    /// Records when a batch began waiting for a shard; `None` ends the wait.
     pub fn note_shard_wait(&self, since: Option<Instant>) {
         let since_ms = since.map_or(0, |since| self.age_ms(since) + 1);
         self.shard_wait_since_ms.store(since_ms, Ordering::Relaxed);
@@ -366,12 +370,12 @@ impl Client {
         since_ms.map_or(0, |since_ms| self.age_ms(now).saturating_sub(since_ms))
     }
 
-    /// Bytes of replies that wait to be taken.
+    /// Returns the bytes of unsent replies.
     pub fn waiting_bytes(&self) -> u64 {
         self.output_bytes.load(Ordering::Relaxed)
     }
 
-    /// For how many milliseconds replies have waited without any being taken; 0 if none wait.
+    /// Returns how long the client has read none of its pending replies; 0 if there are none.
     pub fn stalled_ms(&self, now: Instant) -> u64 {
         if self.output_bytes.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -379,8 +383,8 @@ impl Client {
         self.age_ms(now).saturating_sub(self.output_since_ms.load(Ordering::Relaxed))
     }
 
-    /// For how long the node has waited at `now` for the client to take replies, or the client for the node to
-    /// answer what came last; true where it is the former.
+    /// Returns how long the connection has been stalled, and whether the node is waiting for the
+    /// client to read (true) or the client for a reply (false).
     pub fn held_up(&self, now: Instant) -> (Duration, bool) {
         let takes = self.waiting_bytes() > 0;
         let since_ms = if takes { &self.output_since_ms } else { &self.active_ms };
@@ -399,7 +403,7 @@ impl Client {
         self.wake();
     }
 
-    /// The same, without the replies to commands that are under way.
+    /// Kills the connection without sending the replies to in-flight commands.
     pub fn hang_up(&self) {
         self.is_hung_up.store(true, Ordering::Relaxed);
         self.kill();
@@ -410,20 +414,19 @@ impl Client {
         self.is_hung_up.load(Ordering::Relaxed)
     }
 
-    /// Lets others end the connection's task.
+    /// Registers the handle for aborting the connection's task.
     pub fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task);
     }
 
-    /// Ends the connection's task wherever it is: nobody will know what became of its commands. For a node that
-    /// stops.
+    /// Aborts the connection's task, leaving the outcome of its commands unknown. Used at shutdown.
     pub fn abort(&self) {
         if let Some(task) = &*self.task.lock() {
             task.abort();
         }
     }
 
-    /// Has the connection's task look around: it may be killed, or the node may be stopping.
+    /// Wakes the connection's task, for example to notice a kill or a shutdown.
     pub fn wake(&self) {
         let waker = self.waker.lock().clone();
         if let Some(waker) = waker {
@@ -436,48 +439,49 @@ impl Client {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// It waits for a key from now on, until [`Client::end_block`].
+    /// Marks the client as blocked until [`Client::end_block`].
     pub fn block(&self) {
         self.blocked.store(BLOCKED, Ordering::Relaxed);
     }
 
-    /// It does not any more.
+    /// Clears the blocked state.
     pub fn end_block(&self) {
         self.blocked.store(FREE, Ordering::Relaxed);
     }
 
-    /// CLIENT PAUSE has it wait, or does not any more.
+    /// Records whether CLIENT PAUSE has suspended the client.
     pub fn set_paused(&self, is_paused: bool) {
         self.paused.store(is_paused, Ordering::Relaxed);
     }
 
-    /// Whether it waits for a key, or for the end of a pause.
+    /// Whether the client is blocked or paused.
     pub fn is_held_up(&self) -> bool {
         self.is_blocked() || self.paused.load(Ordering::Relaxed)
     }
 
-    /// Whether it waits for a key.
+    /// Whether the client is blocked on a key.
     pub fn is_blocked(&self) -> bool {
         self.blocked.load(Ordering::Relaxed) != FREE
     }
 
-    /// Has the connection look whether its client may still wait for what it waits for.
+    /// Asks the connection to recheck the permissions of its blocking command.
     pub fn judge(&self) {
         self.is_to_judge.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether it has yet to do so.
+    /// Whether a permission recheck is pending.
     pub fn is_to_judge(&self) -> bool {
         self.is_to_judge.load(Ordering::Acquire)
     }
 
-    /// It has done so.
+    /// Marks the permission recheck as done.
     pub fn end_judging(&self) {
         self.is_to_judge.store(false, Ordering::Release);
     }
 
-    /// Ends its wait, and wakes it up for that; false when it does not wait, or that is told already.
+    /// Unblocks and wakes the client. Returns false if it is not blocked or is already being
+    /// unblocked.
     pub fn unblock(&self, how: Unblock) -> bool {
         let to = if how == Unblock::Error { TO_FAIL } else { TO_TIME_OUT };
         let told = self.blocked.compare_exchange(BLOCKED, to, Ordering::Relaxed, Ordering::Relaxed);
@@ -487,7 +491,7 @@ impl Client {
         told.is_ok()
     }
 
-    /// How its wait is to end, if somebody has said so.
+    /// Returns the pending CLIENT UNBLOCK request, if any.
     pub fn unblocked(&self) -> Option<Unblock> {
         match self.blocked.load(Ordering::Relaxed) {
             TO_TIME_OUT => Some(Unblock::Timeout),
@@ -496,7 +500,7 @@ impl Client {
         }
     }
 
-    /// Drops the ways to the task, without which its memory would outlive the connection in this.
+    /// Drops the waker and abort handle, which would keep the task's memory alive.
     pub fn clear_task(&self) {
         *self.waker.lock() = None;
         *self.task.lock() = None;
@@ -511,7 +515,7 @@ impl Client {
         CommandId::from_u16(self.last_command.load(Ordering::Relaxed))
     }
 
-    /// One line of CLIENT LIST, without its end. Source: the CLIENT LIST page.
+    /// Formats the CLIENT LIST line, without the newline. Source: the CLIENT LIST page.
     pub fn line(&self, now: Instant) -> String {
         let names = self.names();
         let load = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
@@ -548,7 +552,6 @@ impl Client {
         )
     }
 
-    /// Whether that is so of it.
     fn is(&self, what: &Trait) -> bool {
         match what {
             Trait::Ids(ids) => ids.contains(&self.id),
@@ -569,13 +572,12 @@ impl Client {
         }
     }
 
-    /// Takes note that it says it follows redirections.
+    /// Records CLIENT CAPA REDIRECT.
     pub fn set_follows(&self) {
         self.follows.store(true, Ordering::Relaxed);
     }
 
-    /// Letters, in Redis's order.
-    /// One of its ends, as Redis shows it.
+    /// Formats a local or peer address as Redis does.
     fn shown(&self, end: SocketAddr) -> String {
         self.unixsocket.as_ref().map_or_else(|| end.to_string(), |path| format!("{path}:0"))
     }
@@ -599,31 +601,31 @@ impl Client {
     }
 }
 
-/// What kind of client it is, as `client-output-buffer-limit` and CLIENT KILL tell them apart.
+/// The client type, as used by `client-output-buffer-limit` and CLIENT KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Any other.
+    /// A client without subscriptions.
     Normal,
-    /// None is one: nodes do not follow each other as clients.
+    /// Never assigned: nodes do not replicate over client connections.
     Master,
-    /// Neither.
+    /// Never assigned, like `Master`.
     Replica,
-    /// It subscribes to something.
+    /// A client with subscriptions.
     PubSub,
 }
 
-/// Something that may be so of a client.
+/// A condition in a client filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trait {
-    /// It has one of these numbers.
+    /// The client's id is one of these.
     Ids(Vec<u64>),
     /// Its class.
     Class(Class),
     /// The peer, as CLIENT LIST prints it.
     Address(String),
-    /// The same without its port.
+    /// The peer's IP address.
     Ip(String),
-    /// This end.
+    /// The local address.
     Local(String),
     /// The user that it has logged in as.
     User(Vec<u8>),
@@ -637,30 +639,30 @@ pub enum Trait {
     LibVersion(String),
     /// The database in use.
     Db(u64),
-    /// It says that it follows redirections.
+    /// The client has announced that it follows redirects.
     Redirected,
 }
 
-/// What CLIENT KILL and CLIENT LIST look for; every part that is given must fit.
+/// A filter for CLIENT KILL and CLIENT LIST. All given parts must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// What is so, ...
+    /// Conditions that must hold.
     pub wanted: Vec<Trait>,
-    /// ... and what is not.
+    /// Conditions that must not hold.
     pub unwanted: Vec<Trait>,
-    /// It has been connected for so long.
+    /// Minimum connection age.
     pub age_seconds: Option<u64>,
-    /// It has sent nothing for so long.
+    /// Minimum idle time.
     pub idle_seconds: Option<u64>,
 }
 
 impl Filter {
-    /// All of whom that is so.
+    /// Creates a filter with a single condition.
     pub fn of(wanted: Trait) -> Filter {
         Filter { wanted: vec![wanted], ..Filter::default() }
     }
 
-    /// Whether `client` is looked for.
+    /// Whether `client` matches.
     pub fn fits(&self, client: &Client) -> bool {
         let now = clock::now();
         self.wanted.iter().all(|wanted| client.is(wanted))
@@ -675,27 +677,27 @@ impl Filter {
 pub struct Registry {
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
-    /// Tells this life of the node from others, in which clients had the same numbers.
+    /// Distinguishes this run of the node from others, which reuse client ids.
     life: u32,
 }
 
 impl Registry {
-    /// That of a node which begins a life of this number, drawn at random.
+    /// Creates a registry. `life` is a random incarnation number.
     pub fn new(life: u32) -> Registry {
         Registry { life, ..Registry::default() }
     }
 
-    /// This life's number.
+    /// Returns the incarnation number.
     pub fn life(&self) -> u32 {
         self.life
     }
 
-    /// A number for a new client.
+    /// Allocates a client id.
     pub fn next_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// One of them.
+    /// Looks up a client by id.
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.clients.lock().get(&id).cloned()
     }
@@ -705,12 +707,12 @@ impl Registry {
         self.clients.lock().insert(client.id, client);
     }
 
-    /// Removes one that has gone.
+    /// Removes a disconnected client.
     pub fn remove(&self, id: u64) {
         self.clients.lock().remove(&id);
     }
 
-    /// How many there are.
+    /// Returns the number of clients.
     pub fn len(&self) -> usize {
         self.clients.lock().len()
     }
@@ -720,12 +722,12 @@ impl Registry {
         self.len() == 0
     }
 
-    /// How many of them watch keys.
+    /// Returns the number of clients that watch keys.
     pub fn watching(&self) -> u64 {
         self.clients.lock().values().filter(|client| client.watched() > 0).count() as u64
     }
 
-    /// How many of them wait for a key, or for the end of a pause.
+    /// Returns the number of blocked or paused clients.
     pub fn blocked(&self) -> u64 {
         self.clients.lock().values().filter(|client| client.is_held_up()).count() as u64
     }
@@ -738,12 +740,12 @@ impl Registry {
         oldest.inspect(|client| client.kill()).is_some()
     }
 
-    /// All of them, by rising number.
+    /// Returns all clients, ordered by id.
     pub fn all(&self) -> Vec<Arc<Client>> {
         self.clients.lock().values().cloned().collect()
     }
 
-    /// Those that fit, by rising number.
+    /// Returns the matching clients, ordered by id.
     pub fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         self.clients.lock().values().filter(|client| filter.fits(client)).cloned().collect()
     }
