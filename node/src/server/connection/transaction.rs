@@ -311,7 +311,7 @@ impl Connection {
         } else if let Err(refusal) = staging::run_staged(&mut way).await {
             return refused(refusal);
         }
-        // With its transaction the leader forgets what a client watches.
+        // The leader clears the client's watches with the transaction.
         self.told_to_watch.set(false);
         if way.is_lost() {
             self.socket.break_off();
@@ -327,7 +327,7 @@ impl Connection {
                 staging::drop_stages(&mut way, &stages).await;
                 Executed::Broken
             }
-            // One error stands for all of it.
+            // A single error replaces all replies.
             Some(_) if is_elsewhere => Executed::Elsewhere,
             Some(ends) if ends.last().copied().unwrap_or(0) != parts.replies.len() => {
                 self.charge(parts.nanos);
@@ -337,10 +337,10 @@ impl Connection {
         }
     }
 
-    /// Executes one that only reads; None when this node has no right, or lost it, to do so alone.
+    /// Executes a read-only transaction. Returns `None` if this node cannot serve it locally.
     async fn exec_reads(&self, queue: &Queue, watching: Option<&Watching>) -> Option<Executed> {
         let replica = self.replica()?;
-        // The session has forgotten what it watched.
+        // EXEC has already taken the watch from the session, so rule out stale reads here.
         let right = match watching {
             Some(_) => replica.lease().map(Right::Lease),
             None => Right::of(replica, &self.session),
@@ -397,7 +397,7 @@ impl Connection {
         Some(Executed::Done(parts))
     }
 
-    /// Writes EXEC's reply; what the server answers is answered now.
+    /// Writes EXEC's reply, running the queued server commands in their positions.
     async fn answer_all(&mut self, scratch: &mut Scratch, queue: &Queue, parts: &Parts) -> After {
         let thread = Rc::clone(&self.thread);
         // The replies may be those of an earlier attempt, which had other commands.
@@ -409,7 +409,7 @@ impl Connection {
             ran.map(|(op, reply_bytes)| Ran { reply_bytes, ..Ran::from(op) })
         };
         let each = parts.nanos / parts.ends.len().max(1) as u64;
-        // Else they are noted between those of the server's, as they were asked for.
+        // Otherwise they are recorded one by one, interleaved with the server commands.
         let is_one_run = queue.is_all_engine() || !self.is_slow(each);
         if is_one_run {
             self.note_ran(parts.nanos, parts.replies.len(), ran);
@@ -429,7 +429,7 @@ impl Connection {
                     note_failure(&thread, spec, &scratch.out[from..]);
                     continue;
                 }
-                // Nothing waits inside a transaction.
+                // Commands never block inside a transaction.
                 Some(Ok(shape)) => {
                     shape.write(parts.next().unwrap_or_default(), &mut scratch.out);
                     if let Some(ran) = one_by_one.next() {
@@ -461,7 +461,7 @@ impl Connection {
             match commands::execute(&mut cx, spec, argv, &mut scratch.out) {
                 After::Change(changes) => self.change(scratch, from, &changes).await,
                 After::Save(save) => Box::pin(self.save(save, &mut scratch.out)).await,
-                // As in Redis: nothing waits inside a transaction.
+                // As in Redis, WAIT does not block inside a transaction.
                 After::Wait(waiting) => {
                     let found = self.others_in_step();
                     let found =

@@ -1,4 +1,4 @@
-//! The limits of a tenant's connection: it waits for its turn, is charged for its commands, and keeps only so much.
+//! Enforces a tenant's limits on a connection: rate limits, CPU accounting and memory quotas.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use crate::server::clients::pace::TURN_NS;
 use crate::server::messages::tracking::Mode;
 use crate::shard::batch::Batch;
 
-/// Requests of a tenant's connection in one turn.
+/// Maximum requests per time slice of a tenant's connection.
 pub(super) const TURN_REQUESTS: usize = 64;
-/// The charges for work that nobody times: a turn's system calls, a request's decoding, and copies.
+/// Fixed charges for untimed work: system calls per slice, decoding per request, and copying.
 const CALLS_NS: u64 = 5000;
 const REQUEST_NS: u64 = 300;
 const BYTES_PER_NS: usize = 2;
-/// The bytes of all patterns of a tenant on one node: each message is matched against them.
+/// Limit on a tenant's total pattern bytes per node, since every message is matched against them.
 const PATTERN_BYTES_MAX: usize = 32 << 10;
-/// The bytes of a connection's name, and of its prefixes for tracking, which are compared in pairs.
+/// Size limit for a connection's name, and for its tracking prefixes, which are compared pairwise.
 const NAME_BYTES_MAX: usize = 4 << 10;
 
-/// The processor time of a connection's turn.
+/// CPU time used in a connection's current time slice.
 #[derive(Debug, Default)]
 pub(super) struct Spent {
     ns: Cell<u64>,
-    /// The part that counted before it was spent.
+    /// Time charged in advance and not yet used.
     expected_ns: Cell<u64>,
-    /// The part since it has last asked for its turn.
+    /// Time used since the last rate limit check.
     unpaced_ns: Cell<u64>,
 }
 
-/// Gives back what a turn has not needed, also if its client goes.
+/// Refunds the unused advance charge on drop, even if the client disconnects.
 struct Turn<'a>(&'a mut Connection, Arc<Account>);
 
 impl Drop for Turn<'_> {
@@ -48,7 +48,8 @@ impl Drop for Turn<'_> {
 }
 
 impl Connection {
-    /// Runs requests of so many bytes once their tenant has its turn. They are expected to take as long as the last.
+    /// Runs requests once the rate limiter admits them, charging the previous run's CPU time in
+    /// advance.
     pub(super) async fn run_in_turn(
         &mut self,
         account: Arc<Account>,
@@ -64,7 +65,7 @@ impl Connection {
         turn.0.run_requests(scratch, requests).await
     }
 
-    /// Waits until a tenant may go on. No command may be pending.
+    /// Waits for the tenant's rate limiter. No command may be pending.
     pub(super) async fn await_turn(
         &self,
         account: &Account,
@@ -95,14 +96,14 @@ impl Connection {
         }
     }
 
-    /// Whether its tenant has to let others go first. Commands that may take long ask this behind them.
+    /// Whether the time slice is used up. Checked after potentially slow commands.
     #[inline]
     pub(super) fn has_used_turn(&self) -> bool {
         self.spent.unpaced_ns.get() > TURN_NS as u64
     }
 
-    /// Lets others go first between two of the server's commands in a tenant's transaction, whose reply has so many
-    /// bytes by now. The connection is closed if those are too many.
+    /// Applies the rate limit between two server commands of a tenant's transaction. Closes the
+    /// connection if the reply so far exceeds the buffer quota.
     pub(super) async fn pace_transaction(&self, reply_bytes: usize) -> Result<(), Gone> {
         let Some(account) = self.session.account() else { return Ok(()) };
         self.client.note_query(reply_bytes);
@@ -114,7 +115,7 @@ impl Connection {
         if self.client.is_killed() { Err(Gone) } else { Ok(()) }
     }
 
-    /// Counts the commands of a batch that a limit of its tenant has refused.
+    /// Counts the commands of a batch that a tenant limit rejected.
     #[inline]
     pub(super) fn note_refusals(&self, batch: &Batch) {
         let Some(account) = self.session.account() else { return };
@@ -127,7 +128,7 @@ impl Connection {
         }
     }
 
-    /// Notes what the connection keeps between its commands.
+    /// Updates the accounting of the connection's retained memory.
     #[inline]
     pub(super) fn note_kept(&self) {
         let awaited: usize = self.waits_for.iter().map(|word| word.len() + KEPT_NAME_BYTES).sum();
@@ -137,7 +138,7 @@ impl Connection {
         }
     }
 
-    /// Refuses a tenant's command that would have the node keep too much.
+    /// Rejects a tenant's command that would exceed a memory quota.
     pub(super) fn check_limits(
         &self,
         account: &Account,
@@ -155,7 +156,8 @@ impl Connection {
             false => Err(WireError::Custom(format!("ERR a tenant has {most} bytes for {what}"))),
         };
         let names = match spec.id {
-            // The commands behind a login would be executed for another user than they were judged for.
+            // Commands after a login would run as a different user than the one they were checked
+            // for.
             Id::Auth | Id::Hello | Id::ConfigSet | Id::PSubscribe if is_queued => {
                 return Err(WireError::Static("ERR Command not allowed inside a transaction"));
             }

@@ -1,4 +1,4 @@
-//! Reads that this node answers by itself wait until the log knows of their database's use.
+//! Logs the access to a database before this node serves reads from it locally.
 
 use cairn_engine::{Engine, Touch, may_use_by_reading};
 use cairn_protocol::command::{CommandId, Spec, resolve};
@@ -10,8 +10,8 @@ use super::{Connection, Requests};
 use crate::routing::Way;
 
 impl Connection {
-    /// Whether the command at hand must wait for [`Connection::log_uses`]. `checked` is the database that the caller
-    /// has asked about last, or 0.
+    /// Whether the current command must wait for [`Connection::log_uses`]. `checked` is the
+    /// database checked last, or 0.
     #[inline]
     pub(super) fn lacks_use(&mut self, run: &Run<'_>, spec: &Spec, checked: &mut u64) -> bool {
         let is_known = self.session.db == 0 || self.session.db == *checked;
@@ -24,7 +24,7 @@ impl Connection {
             return false;
         };
         *checked = self.session.db;
-        // The log may have refused it, and the command goes on all the same.
+        // Proceed after one attempt, even if logging was rejected.
         if std::mem::take(&mut self.has_waited_for_uses) {
             return false;
         }
@@ -41,7 +41,8 @@ impl Connection {
         }
     }
 
-    /// The databases that the command at hand may read, but for database 0. Only EXEC comes here in a transaction.
+    /// Returns the databases other than 0 that the current command may read. In a transaction, only
+    /// EXEC gets here.
     fn databases_at_hand(&self) -> impl Iterator<Item = Db> {
         let queued = self.session.queue.iter().flat_map(|queue| operations(queue.ops()).flatten());
         let queued = queued.filter(|op| may_use_by_reading(op.command.spec())).map(|op| op.db);
@@ -49,10 +50,10 @@ impl Connection {
         queued.chain(selected).filter(|db| *db != 0).map(Db)
     }
 
-    /// Has the uses of the request `at` logged. Those of later requests with CAIRN.IN go into the same entry.
+    /// Logs the database accesses of request `at`, batched with those of later CAIRN.IN requests.
     pub(super) async fn log_uses(&mut self, requests: Requests<'_>, at: usize) {
         let mut read: Vec<Db> = self.databases_at_hand().collect();
-        // A user with restrictions may not be allowed what follows.
+        // A restricted user might be denied the later requests.
         if !self.session.is_restricted {
             let settings = self.thread.settings();
             let reads = |at: &usize| {

@@ -1,4 +1,4 @@
-//! The whole cluster as the console of any node shows it: every member's own report, and who gives none.
+//! Cluster status for the console: every member's report, and which members do not respond.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::server::Shared;
 use crate::server::acl::user::User;
 use crate::shard::replica::{GroupMember, Role};
 
-/// How long the others have to tell how they are: the page shows who is silent, and must not wait for it.
+/// Timeout for other members' reports. Short, since the page must not wait for unresponsive nodes.
 const ANSWER: Duration = Duration::from_millis(700);
 
-/// A member, and what it tells.
+/// A member and its report.
 struct Told {
     member: GroupMember,
     report: Result<Value, NoReport>,
@@ -32,14 +32,14 @@ impl Told {
     }
 }
 
-/// Asks every member.
+/// Gathers the status of all members.
 pub async fn status(shared: &Shared) -> Value {
     let own = shared.first_replica().status().node;
     let asked = shared.first_replica().members().into_iter().map(|member| async {
         let report = match &shared.peers {
             Some(peers) if member.node != own => {
                 let asked = ask(peers, shared.first_replica().shard(), member.node, ANSWER).await;
-                // Whatever it sent, it is there.
+                // Even an unparsable report shows that the node is up.
                 asked.and_then(|text| {
                     serde_json::from_slice(&text).map_err(|_| NoReport::OtherBuild)
                 })
@@ -50,7 +50,7 @@ pub async fn status(shared: &Shared) -> Value {
     });
     let mut told = join_all(asked).await;
     if !told.iter().any(|told| told.member.node == own) {
-        // One that was taken out, or is not taken in yet, is no member, and has a console.
+        // A node that was removed or has not joined yet still has a console.
         let address = String::new();
         let member = GroupMember {
             node: own,
@@ -81,7 +81,7 @@ pub async fn status(shared: &Shared) -> Value {
     status
 }
 
-/// Takes out what `user` could not learn by commands.
+/// Redacts what `user` could not learn through commands.
 pub fn withhold(status: &mut Value, user: Option<&User>) {
     let may = |command| user.is_some_and(|user| guard::may(user, command));
     let sees_other_homes = user.is_some_and(|user| user.home().is_none());
@@ -114,7 +114,7 @@ pub fn withhold(status: &mut Value, user: Option<&User>) {
     }
 }
 
-/// What the page reads.
+/// Builds the status document for the page.
 fn assemble(own: NodeId, leader: Option<NodeId>, told: &[Told]) -> Value {
     let voters = || told.iter().filter(|told| told.member.is_voter);
     // Nodes can still give reports when they are too slow for their leader, or cut off from it alone.
@@ -136,7 +136,7 @@ fn assemble(own: NodeId, leader: Option<NodeId>, told: &[Told]) -> Value {
 
 fn node(told: &Told, own: NodeId, leader: Option<NodeId>, all: &[Told]) -> Value {
     let Told { member, report } = told;
-    // The leader alone knows how far the others are, and since when one is silent.
+    // Only the leader knows each member's lag and last contact.
     let known = all.iter().filter_map(|told| told.report.as_ref().ok()?["members"].as_array());
     let id = member.node.to_string();
     let known = known.flatten().find(|known| known["node"] == id.as_str());
@@ -155,7 +155,7 @@ fn node(told: &Told, own: NodeId, leader: Option<NodeId>, all: &[Told]) -> Value
     })
 }
 
-/// Where clients find a member.
+/// Returns a member's client address.
 fn address(told: &Told) -> String {
     if told.member.address.is_empty() {
         let said = told.report.as_ref().ok().and_then(|report| report["address"].as_str());
@@ -170,7 +170,8 @@ fn address(told: &Told) -> String {
 fn console(told: &Told) -> Option<String> {
     let http = &told.report.as_ref().ok()?["http"];
     if told.member.client_address.is_some() {
-        // Whoever publishes the port for clients elsewhere publishes this one at its usual distance.
+        // If the client port is published elsewhere, assume that the HTTP port keeps its usual
+        // offset.
         let (host, port) = told.member.for_clients();
         return Some(format!("http://{host}:{}/", port.checked_add(HTTP_PORT_OFFSET)?));
     }

@@ -1,5 +1,5 @@
-//! Which callers get to the databases. Operators open the HTTP port for Prometheus and for probes, and that must be
-//! no way around the protections of the client port.
+//! Decides which console callers may access the databases. Operators open the HTTP port for
+//! Prometheus and probes, and that must not bypass the client port's protections.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use super::guard::Caller;
 use crate::ops::config::{AuthClients, Settings};
 use crate::server::acl::user::User;
 
-/// A proxy on this machine tells by one of these that it asks for somebody else.
+/// Headers by which a local proxy reveals that it forwards a request.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
 
 const OFF: &str = "This node runs with --http-data no, so its console shows no databases.";
@@ -18,7 +18,8 @@ const TLS: &str = "Clients need TLS, which the console lacks, so it shows no dat
 const NO_PASSWORD: &str = "Other machines see databases only with a password. Sign in as a user who has one, \
     or start the node with --http-data yes.";
 
-/// Why a caller at the node's address `local` gets no databases, whatever `user` may do.
+/// Returns why a caller at the node's address `local` may not access databases, regardless of
+/// permissions.
 pub fn why_closed(
     caller: Caller<'_>,
     local: IpAddr,

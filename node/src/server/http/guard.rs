@@ -1,13 +1,12 @@
-//! Who gets in. Three kinds of callers are kept out:
+//! HTTP access control. It rejects:
 //!
-//! - who does not know the password of a user (for figures: one who may execute INFO), unless the default user
-//!   needs none and may execute INFO;
-//!   and without a password, as on the clients' port, who comes from another machine while protected mode is on;
-//! - pages of other sites in a browser that can reach this node: browsers say whose page asks;
-//! - pages whose own name was made to lead here (DNS rebinding), for whose requests a browser sees no other
-//!   site: without a password, only names that are this node's are answered. With one the name is free,
-//!   so that Prometheus finds nodes by whatever name they have: a browser keeps a password for the
-//!   site that it was typed at, and such a page has none.
+//! - Callers without valid credentials (for statistics, of a user who may run INFO), unless the
+//!   default user needs no password and may run INFO. Without a password, protected mode also
+//!   rejects remote callers, as on the client port.
+//! - Cross-site requests, which browsers identify in their headers.
+//! - DNS rebinding, which looks same-origin to a browser: without a password, only this node's own
+//!   host names are accepted. With a password any name is, so that Prometheus can use any. Browsers
+//!   scope credentials to their site, so a rebinding page has none.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,34 +25,34 @@ use crate::server::acl::databases::Databases;
 use crate::server::acl::initial::Knows;
 use crate::server::acl::user::{DEFAULT, User};
 
-/// How long who names a wrong password waits for the answer: a page can try many, a person few.
+/// Delay after a wrong password, to slow down guessing.
 pub const WRONG_PASSWORD: Duration = Duration::from_millis(500);
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// Whether the node is there or ready, which anybody may ask.
+    /// A health probe, which needs no authentication.
     Probe,
-    /// Figures that INFO tells, too.
+    /// Statistics that INFO also reports.
     Figures,
-    /// The console's files, and the caller's own rights.
+    /// The console's static files and session information.
     Page,
-    /// The browser's question for a password, even if the default user needs none.
+    /// Triggers the browser's login prompt, even if the default user needs no password.
     Login,
     /// Commands of the console.
     Commands,
 }
 
-/// A request, as far as it matters here.
+/// The parts of a request that access control needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
-    /// How it asks.
+    /// The HTTP method.
     pub method: &'a Method,
-    /// Whom it names in the first line, if anybody.
+    /// The authority in the request line, if any.
     pub authority: Option<&'a str>,
     /// Its headers.
     pub headers: &'a HeaderMap,
-    /// From where.
+    /// The caller's address.
     pub peer: SocketAddr,
     /// The kind of request.
     pub asked: Asked,
@@ -62,25 +61,25 @@ pub struct Caller<'a> {
 /// Why a request is not answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It wants to change something.
+    /// The method is not allowed.
     Method,
-    /// The node does not know yet who may ask.
+    /// The users have not been loaded yet.
     TooEarly,
-    /// It comes from a page of another site.
+    /// A cross-site request.
     OtherSite,
-    /// It calls this node by a name that is not its own.
+    /// The host name is not one of this node's.
     Name(String),
     /// Protected mode.
     Protected,
-    /// It names no password, or a wrong one.
+    /// Credentials are missing or wrong.
     Password {
-        /// It named one.
+        /// Whether the request had credentials.
         was_given: bool,
     },
 }
 
 impl Refusal {
-    /// The answer's code.
+    /// Returns the HTTP status code.
     pub fn status(&self) -> StatusCode {
         match self {
             Refusal::Method => StatusCode::METHOD_NOT_ALLOWED,
@@ -90,7 +89,7 @@ impl Refusal {
         }
     }
 
-    /// The answer, for people.
+    /// Returns the human-readable response body.
     pub fn text(&self) -> String {
         match self {
             Refusal::Method => "Only GET and HEAD: nothing can be changed here.".into(),
@@ -116,11 +115,10 @@ impl Refusal {
     }
 }
 
-/// Whose rights a request has, if it may be answered; None of a probe, which shows nothing. `hostname` is the
-/// machine's.
+/// Authorizes a request and returns its user, or `None` for a probe. `hostname` is the machine's.
 ///
 /// # Errors
-/// Why not.
+/// The reason for the rejection.
 pub fn check(
     caller: Caller<'_>,
     acl: &Acl,
@@ -168,11 +166,11 @@ pub fn check(
     }
 }
 
-/// Whether a user may execute a command, and so see here what it tells.
+/// Whether a user may run a command, and hence see the same information here.
 pub fn may(user: &User, command: CommandId) -> bool {
     let spec = command.spec();
     let words: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
-    // A tenant's commands tell only of itself, and these pages of the whole node.
+    // A tenant's commands are scoped to the tenant, but these pages cover the whole node.
     user.tenant().is_none()
         && user.check(spec, user.home().unwrap_or(0), Argv::from(&words[..])).is_ok()
 }
@@ -182,9 +180,9 @@ pub fn may_see_tenants(user: &User) -> bool {
     user.home().is_none() && may(user, CommandId::TenantList) && may(user, CommandId::TenantInfo)
 }
 
-/// Whether a user may see the name of any key, and what it takes.
+/// Whether a user may see the name and size of any key.
 pub fn may_see_keys(user: &User) -> bool {
-    // Only who may use all keys may use this one.
+    // Stands in for all keys, since no ACL pattern can name a NUL.
     let asked: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"\0"];
     may(user, CommandId::Scan)
         && user.home().is_none()
@@ -192,8 +190,8 @@ pub fn may_see_keys(user: &User) -> bool {
         && user.check(CommandId::MemoryUsage.spec(), 0, Argv::from(&asked)).is_ok()
 }
 
-/// Whether no page of another site asks, as far as a browser says. A link there may lead here: that
-/// other page sees nothing of what is then shown.
+/// Whether the browser's headers show no cross-site request. Following a link is allowed, since the
+/// linking page cannot read the result.
 fn is_own_page(headers: &HeaderMap) -> bool {
     let says = |name: &'static str| {
         headers.get(HeaderName::from_static(name)).map(|value| value.to_str().unwrap_or("?"))
@@ -210,7 +208,7 @@ fn is_own_page(headers: &HeaderMap) -> bool {
     is_own_origin && (is_own_site || is_followed_link)
 }
 
-/// HOST of HOST or HOST:PORT, without the brackets of an IPv6 address.
+/// Extracts the host from HOST or HOST:PORT, stripping IPv6 brackets.
 fn host_of(name: &str) -> &str {
     if let Some((address, _)) = name.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address;
@@ -223,8 +221,8 @@ fn host_of(name: &str) -> &str {
     }
 }
 
-/// Whether a request for `host` can be meant for this node. Nobody can make an address lead elsewhere, nor
-/// a name without a dot that is the machine's own. `names` are those that the node knows to be its own.
+/// Whether `host` is safe from DNS rebinding: an IP address, localhost, or one of the node's own
+/// `names`.
 fn is_own_name(host: &str, names: [&str; 3]) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let is = |name: &str| !name.is_empty() && host.eq_ignore_ascii_case(name.trim_end_matches('.'));
@@ -252,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    /// What a GET with these headers comes to.
+    /// Checks a GET with these headers.
     fn get(
         headers: &[(&'static str, &str)],
         settings: &Settings,
@@ -273,7 +271,7 @@ mod tests {
         check(caller, &acl(), settings, "Machine-1").map(drop)
     }
 
-    /// Of a node that knows its users.
+    /// Returns an ACL whose users are loaded.
     fn acl() -> Acl {
         let acl = Acl::default();
         acl.set_knows(Knows::Current);
@@ -315,7 +313,7 @@ mod tests {
         assert_eq!(here(&two), Err(Refusal::Name("evil.example".into())));
         let settings = Settings { advertise: "db-1.internal:16379".into(), ..Settings::defaults() };
         assert_eq!(get(&[("host", "DB-1.internal:8379")], &settings, [127, 0, 0, 1]), Ok(()));
-        // Where the other nodes' consoles lead.
+        // The name that other nodes' consoles link to.
         let client_advertise = "db.example:6379".into();
         let settings = Settings { client_advertise, ..Settings::defaults() };
         assert_eq!(get(&[("host", "db.example:8379")], &settings, [127, 0, 0, 1]), Ok(()));

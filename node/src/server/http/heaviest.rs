@@ -1,4 +1,4 @@
-//! The families of databases that hold most memory. A walk finds them a few at a time, while the console is open.
+//! The largest database families by memory, found by an incremental scan while the console is open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::ops::clock;
 use crate::routing::router::Router;
 
-/// Databases that are looked at under one hold of the lock.
+/// Databases scanned per lock acquisition.
 const DATABASES_A_HOLD: u64 = 500;
-/// How many are told.
+/// Number of families reported.
 const TOLD: usize = 12;
 
 /// A family of databases.
@@ -28,20 +28,20 @@ struct Family {
     limit_bytes: u64,
 }
 
-/// The walk, and what it has found.
+/// The scan's state and results.
 #[derive(Debug, Default)]
 pub(super) struct Heaviest {
-    /// Where it goes on.
+    /// The scan position.
     shard: ShardId,
     cursor: u64,
-    /// The heaviest first.
+    /// Results of the current scan, largest first.
     now: Vec<Family>,
-    /// The result of the last whole walk.
+    /// Results of the last complete scan.
     whole: Option<Vec<Family>>,
 }
 
 impl Heaviest {
-    /// Goes on for that long, through `replicas` in order.
+    /// Continues the scan of `replicas`, in order, for `duration`.
     pub(super) fn go_on(&mut self, replicas: &[Arc<Router>], duration: Duration) {
         let start = clock::now();
         while start.elapsed() < duration {
@@ -53,7 +53,7 @@ impl Heaviest {
             };
             let (mut looked, mut next) = (0, None);
             let cursor = if replica.shard() == self.shard { self.cursor } else { 0 };
-            // Scrubbing tells what is damaged.
+            // The scrubber reports corruption.
             let _ = replica.read_data().store().view().databases(cursor, &mut |db, view| {
                 self.add(db, view)?;
                 looked += 1;
@@ -81,7 +81,7 @@ impl Heaviest {
         Ok(())
     }
 
-    /// In JSON.
+    /// Returns the results as JSON.
     pub(super) fn told(&self) -> Value {
         let told = |family: &Family| {
             let Family { db, name, bytes, keys, relatives, limit_bytes } = family;

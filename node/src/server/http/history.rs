@@ -1,5 +1,6 @@
-//! What the console's plots show: the last five minutes of this node, a point every two seconds, and the last day,
-//! one every five minutes. Kept by the node, so that who opens the page after something happened sees it happen.
+//! Time series for the console's plots: the last five minutes at two-second resolution, and the
+//! last day at five-minute resolution. The node stores them, so that a page opened after an
+//! incident still shows it.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,21 +11,21 @@ use crate::ops::clock;
 use crate::ops::host;
 use crate::ops::metrics::{HISTOGRAM_BUCKETS, Metrics, Pulse};
 
-/// By how much a call may come before its time.
+/// Tolerance for a sample that is taken early.
 const EARLY: Duration = Duration::from_millis(200);
 
-/// What a node did in one step.
+/// A node's activity during one interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
-    /// When it ended, by the wall clock.
+    /// The interval's end, in Unix milliseconds.
     pub at_ms: u64,
-    /// Commands a second.
+    /// Commands per second.
     pub commands: f64,
-    /// Microseconds that 99 of 100 runs of reads took at most; None without any.
+    /// p99 latency of read runs in microseconds; `None` if there were none.
     pub read_us: Option<f64>,
-    /// The same of batches that waited for their shard: for the log, and for other nodes.
+    /// p99 time that batches waited for their shard (log and replication), in microseconds.
     pub wait_us: Option<f64>,
-    /// Processors that it kept busy.
+    /// CPU usage, in cores.
     pub cpu: f64,
 }
 
@@ -48,16 +49,16 @@ impl Default for History {
 
 #[derive(Debug)]
 struct Series {
-    /// Between two points.
+    /// The sampling interval.
     step: Duration,
-    /// Points kept.
+    /// Maximum number of points.
     most: usize,
     last: Option<(Instant, Pulse, f64)>,
     points: VecDeque<Point>,
 }
 
 impl History {
-    /// To be called at least as often as points are wanted.
+    /// Takes any samples that are due. Must be called at least once per interval.
     pub fn note(&self, metrics: &Metrics, now: Instant) {
         self.lately.lock().note(metrics, now);
         self.today.lock().note(metrics, now);
@@ -68,7 +69,7 @@ impl History {
         self.lately.lock().points.iter().copied().collect()
     }
 
-    /// The same of the last day.
+    /// The points of the last day, the oldest first.
     pub fn today(&self) -> Vec<Point> {
         self.today.lock().points.iter().copied().collect()
     }
@@ -77,7 +78,7 @@ impl History {
 impl Series {
     fn note(&mut self, metrics: &Metrics, now: Instant) {
         let since = self.last.as_ref().map(|(at, ..)| now.saturating_duration_since(*at));
-        // A call that comes a little early is meant.
+        // Tolerate timer jitter.
         if since.is_some_and(|since| since + EARLY < self.step) {
             return;
         }
@@ -101,8 +102,8 @@ impl Series {
     }
 }
 
-/// Under how many microseconds 99 of 100 of what was counted since `old` lie, as if what fell into one
-/// bucket lay evenly in it.
+/// Returns the p99 of the samples since `old` in microseconds, interpolated linearly within its
+/// bucket.
 fn slowest(now: &[u64; HISTOGRAM_BUCKETS], old: &[u64; HISTOGRAM_BUCKETS]) -> Option<f64> {
     let new: Vec<u64> = now.iter().zip(old).map(|(now, old)| now - old).collect();
     let mut left = new.iter().sum::<u64>() as f64 * 0.99;

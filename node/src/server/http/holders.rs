@@ -1,7 +1,7 @@
-//! Which keys hold the memory, and which beginnings of their names: a walk through the shards that this node
-//! leads. It goes on for some milliseconds each time a page asks, and begins anew at its end.
+//! Memory usage by key and key prefix, from an incremental scan of the shards that this node leads.
+//! The scan advances a few milliseconds per console request and restarts when it ends.
 //!
-//! Keys come in the order of their hashes. So those that were seen first are a fair sample of all.
+//! Keys are scanned in hash order, so a partial scan is an unbiased sample.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,35 +17,35 @@ use super::report::shown;
 use crate::ops::clock;
 use crate::routing::router::Router;
 
-/// How long the walk goes on at once, and how many keys it looks at under one hold of the lock.
+/// Duration of one scan step, and keys scanned per lock acquisition.
 const AT_ONCE: Duration = Duration::from_millis(5);
 const KEYS_A_HOLD: u64 = 200;
-/// Between two such times, however many pages ask.
+/// Minimum interval between steps, however many pages poll.
 const PAUSE: Duration = Duration::from_millis(900);
-/// Beginnings of names that are told apart; beyond that, the lightest lose their last part.
+/// Maximum number of distinct prefixes. Beyond that, the smallest lose their last segment.
 const BEGINNINGS: usize = 1000;
-/// Bytes of one, at most.
+/// Maximum prefix length.
 const BEGINNING_BYTES: usize = 100;
-/// What is told.
+/// Number of keys and prefixes reported.
 const TOLD: usize = 12;
 
-/// The walk, and what it has found.
+/// The scans' state and results.
 #[derive(Debug, Default)]
 pub struct Holders(Mutex<(Walk, Heaviest)>);
 
 #[derive(Debug, Default)]
 struct Walk {
     ended: Option<Instant>,
-    /// Where it goes on.
+    /// The scan position.
     shard: ShardId,
     db: Db,
     cursor: u64,
     now: Seen,
-    /// The result of the last whole walk.
+    /// Results of the last complete scan.
     whole: Option<Seen>,
 }
 
-/// Keys, and what they take together.
+/// A key count and total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Sum {
     keys: u64,
@@ -58,7 +58,7 @@ impl Sum {
     }
 }
 
-/// A key that takes much.
+/// One of the largest keys.
 #[derive(Debug)]
 struct Large {
     bytes: u64,
@@ -71,12 +71,13 @@ struct Large {
 struct Seen {
     keys: u64,
     beginnings: HashMap<Vec<u8>, Sum>,
-    /// The heaviest first.
+    /// Largest first.
     largest: Vec<Large>,
 }
 
 impl Holders {
-    /// Goes on for a moment, and says what was found: of all shards that this node leads, `replicas` in order.
+    /// Advances the scan and returns its results. `replicas` are the shards that this node leads,
+    /// in order.
     pub fn look(&self, replicas: &[Arc<Router>]) -> Value {
         let (walk, heaviest) = &mut *self.0.lock();
         if walk.ended.is_none_or(|ended| ended.elapsed() >= PAUSE) {
@@ -114,7 +115,7 @@ impl Walk {
                 self.now.add(db.0, record)?;
                 Ok(looked < KEYS_A_HOLD)
             });
-            // What is damaged scrubbing tells; here it is passed over.
+            // Skip corruption; the scrubber reports it.
             self.cursor = next.unwrap_or(0);
             if self.cursor == 0 {
                 match engine.store().view().database_after(db).ok().flatten() {
@@ -147,7 +148,7 @@ impl Seen {
         Ok(())
     }
 
-    /// Puts the lighter half of the beginnings together by what is before their last part.
+    /// Merges the smaller half of the prefixes by dropping their last segment.
     fn shorten(&mut self) {
         let mut sizes: Vec<u64> = self.beginnings.values().map(|sum| sum.bytes).collect();
         let at = sizes.len() / 2;
@@ -158,7 +159,7 @@ impl Seen {
         }
     }
 
-    /// In JSON, as if all keys that there are were like those that were seen.
+    /// Returns the results as JSON, extrapolated to `all` keys.
     fn told(&self, all: u64) -> Value {
         let share = |part: u64| {
             let part = u128::from(part) * u128::from(all) / u128::from(self.keys.max(1));
@@ -194,8 +195,8 @@ fn is_mark(byte: &u8) -> bool {
     b":/.|-_#".contains(byte)
 }
 
-/// What keys of one kind begin with alike: of `user:17:name` that is `user:`. Numbers tell keys apart, and so does
-/// what stands behind the last mark.
+/// Returns a key's prefix, up to the last separator before its first digit: `user:` for
+/// `user:17:name`.
 fn beginning(key: &[u8]) -> &[u8] {
     let key = &key[..key.len().min(BEGINNING_BYTES)];
     let words = key.iter().position(u8::is_ascii_digit).map_or(key, |digit| &key[..digit]);
@@ -237,7 +238,7 @@ mod tests {
     fn names_without_a_number_do_not_take_all_the_room() {
         let mut seen = Seen::default();
         for number in 0..3000u32 {
-            // Each with a beginning of its own.
+            // Each key has a distinct prefix.
             let letters: String =
                 number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
             let name = format!("session:{letters}:");

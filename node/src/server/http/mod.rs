@@ -1,18 +1,19 @@
 //! The HTTP port: the console, the metrics and the probes.
 //!
-//! | path | answers |
+//! | path | response |
 //! |---|---|
-//! | `/` | the console: a page that asks `/api/status` every two seconds |
-//! | `/metrics` | what Prometheus collects |
+//! | `/` | the console, which polls `/api/status` every two seconds |
+//! | `/metrics` | Prometheus metrics |
 //! | `/health` | 200 while the node runs |
-//! | `/ready` | 200 while it should be sent clients, else 503: the judgement of [`readiness`] |
+//! | `/ready` | 200 if the node should get traffic, else 503; see [`readiness`] |
 //! | `/safe-to-stop` | 200 while every shard keeps a majority without this node, else 503 |
-//! | `/console/*`, `/login`, `/api/*` | the console's own: they change with the page |
+//! | `/console/*`, `/login`, `/api/*` | internal to the console, and not stable |
 //!
-//! [`derived_port`] says where it listens, [`serve`] bounds what a caller may take up, [`guard`] who gets in;
-//! [`report`] and [`problems`] are this node in words, [`cluster`] gathers those of all, [`history`] keeps
-//! what the plots show, [`holders`] finds what the memory is full of, [`prometheus`] names the metrics.
-//! [`relay`] executes the commands of the pages about databases, for the callers that [`exposure`] allows.
+//! [`derived_port`] chooses the port, [`serve`] limits each caller's resources, and [`guard`]
+//! controls access. [`report`] and [`problems`] describe this node, and [`cluster`] gathers the
+//! reports of all nodes. [`history`] stores the plots' samples, [`holders`] breaks down memory
+//! usage, and [`prometheus`] renders the metrics. [`relay`] executes the database pages' commands
+//! for the callers that [`exposure`] allows.
 
 mod cluster;
 mod exposure;
@@ -56,30 +57,30 @@ use crate::ops::{clock, host};
 use guard::{Asked, Caller, Refusal};
 use relay::Accept;
 
-/// For so long the answer to one page does for others: each asks all nodes.
+/// How long the cluster status is cached, since computing it queries all nodes.
 const STATUS_FOR: Duration = Duration::from_secs(1);
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// How this node is, for other nodes' consoles; None once it is gone.
+/// Returns this node's status report for other nodes' consoles; `None` after shutdown.
 pub fn report(shared: &Weak<Shared>) -> Option<Bytes> {
     shared.upgrade().map(|shared| report::report(&shared).to_string().into())
 }
 
-/// All that this node says of itself.
+/// Returns this node's status.
 fn look(shared: &Shared) -> Snapshot {
     Snapshot { tenants: shared.accounts.largest(), ..info::gather(shared, &Names::default()) }
 }
 
-/// What is answered, and to whom.
+/// The HTTP request handler and its state.
 struct Site {
     shared: Arc<Shared>,
-    /// Of this thread.
+    /// This thread's metrics.
     stats: Arc<Stats>,
     accept: Accept,
     hostname: String,
-    /// How the cluster was when a page asked last, and since when that is there.
+    /// The cached cluster status and its timestamp.
     status: Mutex<Option<(Instant, Value)>>,
 }
 
@@ -143,7 +144,7 @@ impl Site {
         }
     }
 
-    /// Shows what `user` may know.
+    /// Routes a request, showing only what `user` may see.
     async fn route(&self, path: &str, user: Option<&User>) -> Response<Full<Bytes>> {
         if let Some((kind, text)) = page::file(path) {
             let mut response = answer(StatusCode::OK, kind, text);
@@ -175,7 +176,7 @@ impl Site {
                 answer(StatusCode::OK, JSON, status.to_string())
             }
             "/health" => answer(StatusCode::OK, TEXT, "ok\n"),
-            // Why not is told by the console, to those who may know.
+            // Probes are unauthenticated, so only the console shows the reason.
             "/ready" => match readiness::why_not_ready(&self.shared, &self.stats).await {
                 None => answer(StatusCode::OK, TEXT, "ready\n"),
                 Some(_) => answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n"),
@@ -191,7 +192,7 @@ impl Site {
         }
     }
 
-    /// How the cluster is. Pages that ask at the same time share one answer.
+    /// Returns the cluster status. Concurrent requests share one result.
     async fn status(&self) -> Value {
         let mut last = self.status.lock().await;
         match &*last {
@@ -225,7 +226,7 @@ impl Site {
     }
 }
 
-/// Tells the page who looks at it, so that it offers only what can work.
+/// Describes the user to the page, so that it offers only permitted actions.
 fn session(user: &User, why_closed: Option<&str>) -> Response<Full<Bytes>> {
     let commands = relay::CHANGES.iter().chain(&[CommandId::Info]);
     let allowed = commands.map(|id| id.spec()).filter(|spec| user.has_command(spec));
@@ -239,7 +240,8 @@ fn session(user: &User, why_closed: Option<&str>) -> Response<Full<Bytes>> {
     answer(StatusCode::OK, JSON, session.to_string())
 }
 
-/// An answer that nobody keeps, frames, guesses the type of, or reads from another site.
+/// Builds a response with headers that forbid caching, framing, type sniffing and cross-origin
+/// reads.
 fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;

@@ -1,6 +1,6 @@
-//! The console's files. The browser is told to take no other style or script, whatever a text in the page contains.
+//! The console's static files. A Content Security Policy blocks injected styles and scripts.
 
-/// The browser may load only this node's files, and may make no markup of a string.
+/// Allows only this node's files, and forbids building markup from strings.
 pub const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
     img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";

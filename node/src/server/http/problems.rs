@@ -1,4 +1,4 @@
-//! What is wrong, and what to do: as the console says it.
+//! Problems and their remedies, as shown by the console.
 
 use std::time::Duration;
 
@@ -13,43 +13,43 @@ use crate::server::stats::info::Snapshot;
 use crate::server::stats::readiness::STALLED;
 use crate::shard::replica::{Role, Unready};
 
-/// How full memory may be before it is worth a word, and before it is urgent, in percent.
+/// Memory usage thresholds for a warning and for a critical problem.
 const FULL_SOON: u64 = 85;
 const FULL: u64 = 95;
 /// How many shards a problem names at most.
 const SHARDS_NAMED: usize = 16;
-/// Days before the end of a certificate.
+/// Warn this many days before a certificate expires.
 const CERTIFICATE_DAYS: u64 = 14;
 
-/// How much it matters.
+/// A problem's severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Clients notice it now.
+    /// Clients are affected now.
     Bad,
-    /// They will, or would if one thing more went wrong.
+    /// Clients will be affected, or would be after one more failure.
     Warning,
-    /// It passes, or may be meant.
+    /// Transient, or possibly intended.
     Note,
 }
 
-/// One of them.
+/// A diagnosed problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
-    /// What is wrong, a sentence.
+    /// A one-sentence description.
     pub what: String,
     /// What to do about it.
     pub remedy: String,
 }
 
 impl Problem {
-    /// One.
+    /// Creates a problem.
     pub fn new(level: Level, what: impl Into<String>, remedy: impl Into<String>) -> Problem {
         Problem { level, what: what.into(), remedy: remedy.into() }
     }
 
-    /// As the page reads it.
+    /// Serializes the problem for the page.
     pub fn json(&self) -> Value {
         let level = match self.level {
             Level::Bad => "bad",
@@ -64,7 +64,7 @@ impl Problem {
 pub(super) const END_LONG_COMMAND: &str =
     "SCRIPT KILL ends a script. For a tenant, lower TIMELIMIT (CAIRN.TENANT SET) or suspend it.";
 
-/// What a node knows to be wrong with itself.
+/// Diagnoses this node's problems.
 pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut say = |level, what: String, remedy: &str| found.push(Problem::new(level, what, remedy));
@@ -200,7 +200,7 @@ fn hears_leader(s: &Snapshot) -> bool {
     }
 }
 
-/// What is wrong with its memory.
+/// Diagnoses memory problems.
 pub fn of_memory(s: &Snapshot) -> Vec<Problem> {
     let mut found = Vec::new();
     memory(s, &mut |level, what, remedy| found.push(Problem::new(level, what, remedy)));
@@ -215,7 +215,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     let taken_bytes = s.used_memory + s.snapshots_kept_bytes;
     let free_bytes = pool_bytes.saturating_sub(taken_bytes);
     let refused_writes = s.totals.errors.iter().any(|(code, count)| code == "OOM" && *count > 0);
-    // Slabs that are part filled can leave no room for a write before the pool is nearly full.
+    // Slab fragmentation can make writes fail before the pool is nearly full.
     let is_full_soon = refused_writes || taken_bytes * 100 >= pool_bytes * FULL_SOON;
     if s.filled_by_snapshots && is_full_soon {
         let then = match s.maxmemory_policy {
@@ -261,7 +261,7 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     );
 }
 
-/// What is wrong with the shards of the cluster.
+/// Diagnoses shard problems.
 pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
     let named = |shards: &[ShardId]| {
         let first: Vec<String> = shards.iter().take(SHARDS_NAMED).map(ShardId::to_string).collect();
@@ -296,13 +296,13 @@ pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
 pub struct Seen {
     /// HOST:PORT for clients.
     pub address: String,
-    /// Its vote counts.
+    /// Whether it is a voter.
     pub is_voter: bool,
-    /// It answers.
+    /// Whether it responds.
     pub answers: bool,
 }
 
-/// What is wrong with the cluster, as far as one member can tell by who answers it.
+/// Diagnoses cluster problems from which members respond.
 pub fn of_cluster(members: &[Seen]) -> Vec<Problem> {
     let voters = members.iter().filter(|member| member.is_voter).count();
     let there = members.iter().filter(|member| member.is_voter && member.answers).count();

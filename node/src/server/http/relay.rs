@@ -24,11 +24,12 @@ use crate::server::acl::user::User;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 const COMMANDS_MAX: usize = 500;
-/// Of one command. An empty word takes eight times as much memory as its JSON.
+/// Maximum arguments per command. An empty one takes eight times as much memory as its JSON.
 const WORDS_MAX: usize = 32;
 const REPLY_BYTES_MAX: usize = 2 << 20;
 const READ_BYTES: usize = 32 << 10;
-/// For the body and all commands. A connection at the end of its life waits a little longer for its last answer.
+/// Covers reading the body and running all commands. Slightly below an expiring connection's grace
+/// period.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 #[rustfmt::skip]
@@ -46,17 +47,17 @@ const READS: &[Id] = &[
 pub const CHANGES: &[Id] =
     &[Id::DbSnapshot, Id::DbBranch, Id::DbRollback, Id::DbDrop, Id::DbMerge, Id::DbForget, Id::Set];
 
-/// Has the node serve a socket as a client from that address.
+/// Hands a socket to the node, to be served as a client from the given address.
 pub type Accept = Box<dyn Fn(TcpStream, SocketAddr) + Send>;
 
-/// The code and the text of an answer without replies.
+/// The status and body of an error response.
 type Failure = (StatusCode, String);
 type Command = Vec<Vec<u8>>;
 
-/// Executes the commands in `body` as that user.
+/// Executes the commands in `body` as `user`.
 ///
 /// # Errors
-/// The request is refused whole, or its replies are too long or too late.
+/// The whole request is rejected, or its replies are too large or time out.
 pub async fn execute(
     accept: &Accept,
     address: SocketAddr,
@@ -74,7 +75,7 @@ pub async fn execute(
         }
         let (mut stream, served) = UnixStream::pair().map_err(lost)?;
         accept(OwnedFd::from(served.into_std().map_err(lost)?).into(), address);
-        // Commands behind a failed login would run as the default user, so they wait for it.
+        // Await the login: commands pipelined after a failed one would run as the default user.
         if let [Reply::Error(why)] =
             &exchange(&mut stream, &[hello.map(Vec::from).into()]).await?[..]
         {

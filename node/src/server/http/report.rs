@@ -1,7 +1,7 @@
-//! How this node is, in JSON: for its own console and for those of the other nodes.
+//! This node's status report in JSON, for its own console and those of other nodes.
 //!
-//! Nodes of other builds send reports too, with more in them or less: whoever reads one takes nothing in
-//! it for granted. All text is text, wherever it came from.
+//! Reports from other builds may have more or fewer fields, so readers must not rely on any. All
+//! strings must be treated as plain text.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ use crate::server::stats::command_log::Entry;
 use crate::server::stats::info::Snapshot;
 use crate::shard::replica::{GroupMember, Role};
 
-/// Slow commands told, and characters of each.
+/// Number of slow commands reported, and the maximum length of each.
 const SLOW: usize = 10;
 const SLOW_CHARS: usize = 160;
-/// Kinds of commands and of clients told.
+/// Number of commands and client groups reported.
 const COMMANDS: usize = 12;
 const CLIENTS: usize = 12;
-/// Snapshots told, the newest.
+/// Number of snapshots reported, newest first.
 const SNAPSHOTS: usize = 20;
 
-/// What there is to tell.
+/// Builds the report.
 pub fn report(shared: &Shared) -> Value {
     let settings = shared.config.get();
     let s = look(shared);
@@ -81,7 +81,7 @@ fn tenant(account: &Account) -> Value {
     })
 }
 
-/// In the order in which the page reads them.
+/// Encodes each point as an array, in the field order that the page expects.
 fn points(points: &[Point]) -> Vec<Value> {
     let round = |number: f64| (number * 100.0).round() / 100.0;
     let point = |p: &Point| {
@@ -96,7 +96,7 @@ fn points(points: &[Point]) -> Vec<Value> {
     points.iter().map(point).collect()
 }
 
-/// What the file system has on which the node's data lie.
+/// Reports the capacity and free space of the data directory's file system.
 fn disk(dir: &Path) -> Value {
     let room = host::room(dir).ok().filter(|room| room.total_bytes < u64::MAX);
     room.map_or(Value::Null, |room| json!({ "free": room.free_bytes, "total": room.total_bytes }))
@@ -118,7 +118,7 @@ fn commands(s: &Snapshot) -> Vec<Value> {
     told.collect()
 }
 
-/// Clients by what they call themselves, or else by the machine that they connect from.
+/// Groups clients by name, source IP and user.
 fn clients(shared: &Shared) -> Vec<Value> {
     #[derive(Default)]
     struct Group {
@@ -157,7 +157,8 @@ fn clients(shared: &Shared) -> Vec<Value> {
     told.collect()
 }
 
-/// What the memory of the shards is full of that this node leads: so that all nodes together tell of each once.
+/// Reports the memory breakdown of the shards that this node leads, so that each shard is counted
+/// once.
 fn holders(shared: &Shared) -> Value {
     let mut led = shared.shards.with_data();
     led.retain(|shard| shard.replica().leads());
@@ -226,12 +227,12 @@ fn slow(entry: &Entry) -> Value {
     })
 }
 
-/// Where the data are spread each shard has its part of a snapshot, and who leads it tells of that.
+/// Lists snapshots. With several shards, each leader reports its shard's part.
 fn snapshots(shared: &Shared) -> Vec<Value> {
     let mut here = shared.shards.with_data();
     here.retain(|shard| !shared.shards.is_spread() || shard.replica().leads());
     let told = here.iter().map(|shard| {
-        // A damaged catalogue is told by CAIRN.SNAPSHOT LIST.
+        // CAIRN.SNAPSHOT LIST reports a corrupt catalog.
         let all = shard.replica().read_data().store().snapshots().unwrap_or_default();
         let all = all.iter().rev().filter(|snapshot| !snapshot.name.starts_with(MOMENTS));
         let told = all.take(SNAPSHOTS).map(|snapshot| {
@@ -246,7 +247,7 @@ fn snapshots(shared: &Shared) -> Vec<Value> {
     add_snapshots(told)
 }
 
-/// Lists of snapshots as one, in which what has the same name is added up.
+/// Merges snapshot lists, summing the sizes of snapshots with the same name.
 pub fn add_snapshots(lists: impl Iterator<Item = Value>) -> Vec<Value> {
     let mut sums: Vec<Value> = Vec::new();
     for one in lists.flat_map(|list| list.as_array().cloned().unwrap_or_default()) {
@@ -263,7 +264,7 @@ pub fn add_snapshots(lists: impl Iterator<Item = Value>) -> Vec<Value> {
     sums
 }
 
-/// What the leader knows of the members; elsewhere nobody knows it.
+/// Reports the members' progress, which only the leader knows.
 fn members(s: &Snapshot) -> Vec<Value> {
     if s.role != Role::Leader {
         return Vec::new();
@@ -275,8 +276,8 @@ fn members(s: &Snapshot) -> Vec<Value> {
     told.collect()
 }
 
-/// Words of any origin as they can be shown: on one line, not too long, and in the order they are in,
-/// which some characters would turn around.
+/// Truncates untrusted text for display, and replaces control and bidirectional formatting
+/// characters.
 pub fn shown(text: &str) -> String {
     let is_odd = |c: char| {
         c.is_control()

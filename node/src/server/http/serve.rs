@@ -1,5 +1,5 @@
-//! The connections: a thread of their own, so that no client of the data waits for a page, and bounds for
-//! all that a caller may take up.
+//! HTTP connections. They have a dedicated thread, so that they never delay data clients, and each
+//! caller's resources are bounded.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,16 +19,16 @@ use super::relay::Accept;
 use crate::server::Shared;
 use crate::server::net::port_thread::{PortThread, register};
 
-/// Connections at once; more are closed.
+/// Maximum concurrent connections; further ones are closed.
 const CONNECTIONS: usize = 64;
-/// How long a request may take to arrive, from the connection or the answer before it.
+/// Timeout for a request head, from the connect or the previous response.
 const REQUEST: Duration = Duration::from_secs(10);
-/// Bytes of a request's head, and its headers.
+/// Limits on the request head's size and number of headers.
 const HEAD_BYTES: usize = 16 << 10;
 const HEADERS: usize = 64;
-/// For so long a connection is kept; then its caller makes another.
+/// Maximum lifetime of a connection.
 const CONNECTION: Duration = Duration::from_secs(60);
-/// How long the last answer may take to be read after that.
+/// Grace period for the last response after that.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
 
 /// Starts the thread that answers HTTP, unless there is no such port.
@@ -58,7 +58,7 @@ async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>)
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                // Who finds no room is closed, and sees that at once.
+                // At the limit, close the connection immediately.
                 let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
                 let site = Rc::clone(&site);
                 tokio::task::spawn_local(async move {
@@ -75,7 +75,7 @@ async fn accept_all(listener: TcpListener, site: Rc<Site>, room: Arc<Semaphore>)
     }
 }
 
-/// Answers one caller, who may ask again, and closes one that is slow to ask or to read.
+/// Serves one keep-alive connection, closing it if the caller is slow to send or read.
 async fn serve(stream: TcpStream, peer: SocketAddr, site: Rc<Site>) {
     let Ok(local) = stream.local_addr() else { return };
     let answer = service_fn(move |request| {
@@ -90,7 +90,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, site: Rc<Site>) {
             .max_headers(HEADERS)
             .serve_connection(TokioIo::new(stream), answer)
     );
-    // What fails here is the caller's connection: there is nobody to tell.
+    // Errors concern only the caller's connection and are ignored.
     if tokio::time::timeout(CONNECTION, connection.as_mut()).await.is_err() {
         connection.as_mut().graceful_shutdown();
         let _ = tokio::time::timeout(LAST_ANSWER, connection).await;

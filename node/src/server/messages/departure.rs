@@ -1,8 +1,9 @@
-//! `MOVING number seconds endpoint`: a node that stops sends clients to another one, if they have asked for that with
-//! CLIENT MAINT_NOTIFICATIONS and their library is known to follow it safely.
+//! `MOVING number seconds endpoint`: a stopping node redirects clients that enabled CLIENT
+//! MAINT_NOTIFICATIONS, if their library is known to handle that safely.
 //!
-//! A client uses the endpoint for so many seconds, and its own address after that. Without an endpoint it connects to
-//! its own address again when half of the time is over. Source: redis-py's `maint_notifications.py`.
+//! A client uses the endpoint for `seconds`, then its configured address again. Without an endpoint
+//! it reconnects to its configured address after half that time. Source: redis-py's
+//! `maint_notifications.py`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,26 +18,27 @@ use crate::server::Shared;
 use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::{Class, Client, EndpointType};
 
-/// The node serves on for so long at most, while its clients move.
+/// Maximum time that the node keeps serving while its clients move.
 const GRACE: Duration = Duration::from_secs(2);
-/// Clients use the endpoint for so long. It is the node's time to come back; redis-py's process cannot end meanwhile.
+/// How long clients use the endpoint, which gives the node time to restart. A redis-py process
+/// cannot exit during it.
 const AWAY: Duration = Duration::from_secs(15);
-/// The node does not wait for a client that has been idle for so long.
+/// The node does not wait for clients that have been idle this long.
 const IDLE_MS: u64 = 1500;
-/// Between two looks at who is left.
+/// Interval between checks for remaining clients.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// The libraries that `tests/rigs/sentinel` takes through planned stops. Others ask for notices by default too, and
-/// come to harm: node-redis 6 reconnects without its database and its subscriptions.
+/// Libraries that `tests/rigs/sentinel` tests with planned stops. Others also request notices by
+/// default but mishandle them: node-redis 6 reconnects without its database and subscriptions.
 const TESTED_LIBRARIES: [&str; 1] = ["redis-py"];
 
 /// A host and a port for clients.
 type Endpoint = (String, u16);
 
-/// A stop that clients are being told of.
+/// A shutdown that is being announced to clients.
 #[derive(Debug)]
 pub struct Departure {
-    /// A library acts once on all notices that have the same number.
+    /// Libraries deduplicate notices by this number.
     number: u64,
     own: Endpoint,
     leader: Endpoint,
@@ -89,7 +91,8 @@ fn wanted_endpoint(client: &Client) -> Option<EndpointType> {
     client.moving_endpoint().filter(|_| is_tested(&client.names().lib_name))
 }
 
-/// Has clients told before their next reply, and waits until the busy ones have gone; false if there were none.
+/// Notifies clients before their next reply, and waits for the active ones to leave. Returns false
+/// if there were none.
 pub async fn send_clients_away(shared: &Shared) -> bool {
     let Some((own, leader)) = own_and_leader(shared) else { return false };
     let (number, spared) = (clock::wall_ms(), hosts_of_subscribers(shared));

@@ -1,9 +1,10 @@
-//! Hears what happens to keys in the shards that this node has no replica of, for clients that want to be told.
+//! Change feeds from shards that have no local replica, for keyspace notifications and client-side
+//! caching.
 //!
-//! For each such shard a task asks the node that leads it, again and again: nothing is asked while no client wants
-//! to know. The log entry up to which it has heard tells what comes next, whoever leads. Where something may
-//! have been missed all clients forget what they keep: after that they keep nothing that could have changed
-//! unheard, for what they read from then on was read behind that entry.
+//! For each such shard a task polls the leader, but only while some client is interested. The feed
+//! position is a log index, so it survives leader changes. If events may have been missed, all
+//! client caches are invalidated; anything read afterwards is newer than the feed position, so no
+//! change goes unnoticed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,19 +23,20 @@ use crate::routing::feed::{Heard, Unheard};
 use crate::routing::remote::RemoteShard;
 use crate::server::Shared;
 
-/// Between two looks whether a shard is heard by a replica here, while somebody wants to know.
+/// How often to check whether a local replica supplies a shard's events.
 const LOOK: Duration = Duration::from_millis(50);
-/// Before another node is asked who leads.
+/// Delay before retrying at another node.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How often those that do not lead are told what to keep.
+/// How often followers are reminded which events to retain.
 const REMIND: Duration = Duration::from_secs(1);
-/// For so long a client that wants to be told waits until this node hears of all shards. Those it does not hear of
-/// by then nobody leads: nobody can read there either.
+/// How long a client waits for the feeds of all shards. A shard without a feed by then has no
+/// leader, so it cannot be read either.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two questions to a leader that cannot tell. Clients that wait for that are refused meanwhile.
+/// Retry interval for a leader that does not support feeds. Clients that need them are rejected
+/// meanwhile.
 const OLDER: Duration = Duration::from_millis(500);
 
-/// Which source told of a log entry first.
+/// The source of a log entry's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// This node's replica.
@@ -43,18 +45,19 @@ pub enum Source {
     There,
 }
 
-/// Where two sources tell events of one shard, as while a replica comes or goes: up to where clients were told.
+/// Deduplicates a shard's events while both sources supply them, as when a replica is added or
+/// removed.
 #[derive(Debug)]
 pub struct Told(Mutex<Progress>);
 
-/// No entries.
+/// An empty range.
 const NOTHING: RangeInclusive<u64> = RangeInclusive::new(1, 0);
 
 #[derive(Debug)]
 struct Progress {
-    /// The last entry that was told, and by whom.
+    /// The last entry delivered, and its source.
     last: (LogIndex, Source),
-    /// Entries from before other nodes began to tell, which this node's replica has yet to.
+    /// Entries from before the remote feed started that the local replica has yet to deliver.
     late: RangeInclusive<u64>,
 }
 
@@ -63,21 +66,22 @@ impl Told {
         Told(Mutex::new(Progress { last: (LogIndex(0), Source::Here), late: NOTHING }))
     }
 
-    /// Other nodes tell what happens behind this entry; `known` is the last that they have told of before.
+    /// Records that a remote feed starts after `begun`. `known` is the previous feed's last entry.
     fn begin_there(&self, begun: LogIndex, known: Option<LogIndex>) {
         let mut progress = self.0.lock();
-        // One that has told nothing so far may come only now, and apply what is long past.
+        // A replica that has delivered nothing may be new and replaying old entries.
         progress.late = match progress.last {
             (LogIndex(last @ 1..), Source::Here) => last + 1..=begun.0,
             _ => NOTHING,
         };
         if known.is_some_and(|known| begun < known) {
-            // The shard has lost its last entries in a crash: others have their places now.
+            // The shard lost its last entries in a crash, and their indexes are being reused.
             progress.last = (begun, Source::There);
         }
     }
 
-    /// Whether clients have yet to be told what an entry did; if so, `by` tells all of it.
+    /// Whether `by` should deliver an entry's events. The first source to see an entry delivers all
+    /// of it.
     pub fn is_news(&self, index: LogIndex, by: Source) -> bool {
         let mut progress = self.0.lock();
         if index > progress.last.0 {
@@ -95,28 +99,28 @@ impl Told {
 #[derive(Debug, Default)]
 struct Hearing {
     classes: EventClasses,
-    /// Its leader cannot tell.
+    /// The leader runs an older build without feeds.
     is_older: bool,
     told: Option<Arc<Told>>,
 }
 
-/// The feeds of all shards that other nodes tell of.
+/// The remote feeds of all shards.
 #[derive(Debug, Default)]
 pub struct Feeds {
     hearings: Mutex<BTreeMap<ShardId, Hearing>>,
-    /// Clients may want to be told of something else than before.
+    /// Signals that the set of needed events may have changed.
     wishes: watch::Sender<()>,
-    /// Something is heard that was not.
+    /// Signals that a feed's state has changed.
     news: watch::Sender<()>,
 }
 
 impl Feeds {
-    /// To be called when clients may want to be told of something else than before.
+    /// Must be called when the set of events that clients need may have changed.
     pub fn note_wishes(&self) {
         self.wishes.send_replace(());
     }
 
-    /// Up to where clients were told of a shard; None while this node's replica has always told them.
+    /// Returns a shard's deduplication state; `None` if it never had a remote feed.
     pub fn told(&self, shard: ShardId) -> Option<Arc<Told>> {
         self.hearings.lock().get(&shard)?.told.clone()
     }
@@ -137,7 +141,8 @@ impl Feeds {
         }
     }
 
-    /// Whether all is heard of a shard that clients want to be told; an error where its leader cannot tell.
+    /// Whether this node receives all `wanted` events of a shard. Fails if its leader does not
+    /// support feeds.
     fn hears(&self, remote: &RemoteShard, wanted: EventClasses) -> Result<bool, Older> {
         if remote.is_heard_here() {
             return Ok(true);
@@ -150,14 +155,14 @@ impl Feeds {
     }
 }
 
-/// A node of an older build leads some shard, and cannot tell what happens there.
+/// A shard's leader runs an older build that does not support feeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Older;
 
-/// The kinds of events that clients want of shards that are not here.
+/// Returns the event classes that clients need from remote shards.
 fn wanted(shared: &Shared) -> EventClasses {
     let kinds = [
-        // A read that misses is told of by the node that answers it.
+        // A key miss is reported by the node that serves the read.
         (true, notifications::events(shared).without(EventClasses::MISSED)),
         (shared.tracking.concerns_all_shards(), EventClasses::CHANGES),
         (shared.pubsub.has_some(), EventClasses::PUBLISHED),
@@ -166,7 +171,7 @@ fn wanted(shared: &Shared) -> EventClasses {
     wanted.fold(EventClasses::NONE, |all, (_, classes)| all.or(classes))
 }
 
-/// Waits until this node hears of all shards what its clients want to be told.
+/// Waits until this node receives the events that its clients need from all shards.
 ///
 /// # Errors
 /// [`Older`].
@@ -187,14 +192,13 @@ pub async fn settle(shared: &Shared) -> Result<(), Older> {
         if !std::mem::replace(&mut is_noted, true) {
             shared.feeds.note_wishes();
         }
-        // A replica here may come into step, which nobody tells.
+        // Also poll, since a local replica catches up without a signal.
         let _ = timeout_at(until.min(Instant::now() + LOOK), news.changed()).await;
     }
     Ok(())
 }
 
-/// Hears of each shard for as long as the node runs, for clients that want to be told and for those that wait for
-/// keys.
+/// Runs each shard's feeds, for notifications and for blocked clients, until the node stops.
 pub async fn follow_all(shared: &Arc<Shared>) {
     let (mut changes, mut followed) = (shared.shards.changes(), BTreeMap::new());
     let mut waits = BTreeMap::new();
@@ -209,7 +213,7 @@ pub async fn follow_all(shared: &Arc<Shared>) {
                 new.insert(tokio::spawn(follow(Arc::clone(shared), Arc::clone(remote))));
             }
         }
-        // A new shard may be given up before it has keys.
+        // A new shard may be removed before it gets any keys.
         let is_there = |shard: &ShardId| shared.shards.remote(*shard).is_some();
         waits.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
         followed.extract_if(.., |shard, _| !is_there(shard)).for_each(|(_, task)| task.abort());
@@ -219,12 +223,12 @@ pub async fn follow_all(shared: &Arc<Shared>) {
     }
 }
 
-/// How far a shard is heard.
+/// A feed's position.
 #[derive(Clone, Copy, Default)]
 struct HeardUpto {
-    /// Clients were told up to this entry; None: of nothing yet.
+    /// The last entry delivered, if any.
     upto: Option<LogIndex>,
-    /// They have forgotten what they read before this one.
+    /// Client caches have been invalidated up to this entry.
     forgotten: LogIndex,
 }
 
@@ -263,14 +267,14 @@ async fn follow(shared: Arc<Shared>, remote: Arc<RemoteShard>) {
             Err(Unheard::Older) => {
                 shared.feeds.note(shard, EventClasses::NONE, true);
                 sleep(OLDER).await;
-                // Those that were told so far would keep what is old.
+                // Tracking clients would otherwise keep stale data.
                 shared.tracking.break_off();
             }
         }
     }
 }
 
-/// Tells clients what was heard.
+/// Delivers a batch of feed events to clients.
 async fn take(
     shared: &Shared,
     told: &Told,
@@ -284,7 +288,7 @@ async fn take(
         place.upto = None;
     }
     if place.upto.is_none_or(|known| since > known.max(place.forgotten)) {
-        // Some of what happened before was perhaps not heard.
+        // Earlier events may have been missed.
         shared.tracking.forget_kept(shared, &shared.config.get());
         place.forgotten = since.max(upto);
     }
@@ -308,7 +312,7 @@ mod tests {
         use Source::{Here, There};
         says(&[(3, Here, true), (3, Here, true)]);
         told.begin_there(LogIndex(5), None);
-        // The replica here lags: what it has yet to tell up to the fifth nobody else tells.
+        // The local replica lags, and only it can deliver the entries up to 5.
         says(&[(6, There, true), (6, There, true), (4, Here, true), (6, Here, false)]);
         // Another replica may begin with the first entry.
         says(&[(3, Here, false), (6, Here, false)]);

@@ -1,8 +1,7 @@
-//! The thread `cairn-messages`: it tells clients what happens to keys, and carries what they publish to the
-//! other nodes and from them.
+//! The `cairn-messages` thread: delivers keyspace events to clients, and exchanges published
+//! messages with other nodes.
 //!
-//! It is one of its own, so that neither a message for ten thousand clients nor a node that does not
-//! answer holds up anything else.
+//! A dedicated thread keeps a large fan-out or an unresponsive node from delaying other work.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use super::{feeds, notifications};
 use crate::cluster::service::MessageTaker;
 use crate::server::Shared;
 
-/// How long a node that stops waits until the others have what its clients published.
+/// How long a stopping node waits for its published messages to reach the others.
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// The thread.
@@ -29,10 +28,10 @@ pub struct Messenger {
 }
 
 impl Messenger {
-    /// Starts it; also returns what takes the messages of other nodes.
+    /// Starts the thread. Also returns the handler for other nodes' messages.
     ///
     /// # Errors
-    /// When the system refuses a thread or its runtime.
+    /// The thread or its runtime cannot be created.
     pub fn start(shared: Arc<Shared>) -> io::Result<(Messenger, MessageTaker)> {
         let (sender, arrivals) = unbounded_channel();
         let stop = Arc::new(Notify::new());
@@ -48,7 +47,7 @@ impl Messenger {
                     () = courier::receive(&shared, arrivals) => {}
                     () = stopped.notified() => {}
                 }
-                // The tasks that send go on meanwhile.
+                // The sender tasks keep running meanwhile.
                 let _ = timeout(FAREWELL, async {
                     while !shared.pubsub.neighbours.have_all() {
                         sleep(Duration::from_millis(1)).await;
@@ -58,12 +57,13 @@ impl Messenger {
             });
         };
         let thread = crate::ops::threads::named("cairn-messages").spawn(work)?;
-        // The first clients come after this. Else the events of their writes are dropped with those of the log.
+        // Wait before admitting clients, or the events of their writes would be discarded with
+        // those of log replay.
         let _ = beginning.recv();
         Ok((Messenger { stop, thread }, courier::taker(sender)))
     }
 
-    /// Ends it, once the other nodes have what was published here.
+    /// Stops the thread after flushing published messages to the other nodes.
     pub fn stop(self) {
         self.stop.notify_one();
         if self.thread.join().is_err() {

@@ -17,16 +17,16 @@ use crate::server::clients::registry::Client;
 
 type Seen = (Option<u64>, u64);
 
-/// Who watches.
+/// The clients in MONITOR mode.
 #[derive(Debug, Default)]
 pub struct Monitors {
-    /// How many they are: looked at before each batch of commands.
+    /// Their number, checked before each batch of commands.
     count: AtomicUsize,
     /// By tenant and number. A tenant is shown only the commands in its own databases.
     clients: RwLock<BTreeMap<Seen, Arc<Client>>>,
 }
 
-/// A client that watches, until this is dropped.
+/// Keeps a client in MONITOR mode until dropped.
 #[derive(Debug)]
 pub struct Monitoring {
     monitors: Arc<Monitors>,
@@ -44,13 +44,13 @@ impl Drop for Monitoring {
 }
 
 impl Monitors {
-    /// Whether anybody watches.
+    /// Whether any client is monitoring.
     #[inline]
     pub fn has_some(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Has a client shown what is executed from now on.
+    /// Puts a client into MONITOR mode.
     pub fn begin(self: &Arc<Self>, client: &Arc<Client>) -> Monitoring {
         let tenant = client.tenant();
         if self.clients.write().insert((tenant, client.id), Arc::clone(client)).is_none() {
@@ -60,7 +60,7 @@ impl Monitors {
         Monitoring { monitors: Arc::clone(self), client: Arc::clone(client), tenant }
     }
 
-    /// Shows them a command, but for its secrets. Commands of administrators are shown to nobody.
+    /// Sends a command to the monitors, with secrets redacted. Admin commands are skipped.
     pub fn show(
         &self,
         limits: &OutputLimits,
@@ -95,7 +95,7 @@ impl Monitors {
     }
 }
 
-/// As Redis quotes arguments.
+/// Quotes an argument as Redis does.
 fn push_quoted(line: &mut String, arg: &[u8]) {
     line.push('"');
     for byte in arg {

@@ -1,11 +1,11 @@
-//! Tells clients of this node what happens to keys: those that subscribe to `__keyspace@0__:key` and
-//! `__keyevent@0__:del`, and those that keep what they have read ([`tracking`](super::tracking)).
+//! Delivers key events to this node's clients: keyspace notifications (`__keyspace@0__:key`,
+//! `__keyevent@0__:del`) and invalidations ([`tracking`](super::tracking)).
 //!
-//! Each node knows from the entries that it applies, and tells its own clients. Of shards that it has no replica
-//! of it hears from other nodes ([`feeds`](super::feeds)). The thread that applies entries only takes notes.
+//! Each node derives events from the entries that it applies. For shards without a local replica it
+//! gets them from other nodes ([`feeds`](super::feeds)). The applying thread only queues events.
 //!
-//! Clients of Redis Cluster subscribe to such events at every node, and expect each from the one that has the key. So
-//! clients of the direct port are told by the shard's leader alone.
+//! Redis Cluster clients subscribe on every node and expect each event once, from the key's owner.
+//! Clients on the direct port are therefore notified only by the shard's leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use crate::server::clients::registry::Client;
 use crate::server::clients::wake_list::WakeList;
 use crate::shard::replica::Replica;
 
-/// What is told before the thread's other tasks have a turn.
+/// Events delivered before yielding to the thread's other tasks.
 const TOLD_AT_ONCE: usize = 256;
-/// After so long the rest of an entry that was half applied is looked for.
+/// Delay before polling for the rest of a partly applied entry.
 const HALF_APPLIED: Duration = Duration::from_millis(1);
 
 /// The events that this node publishes, by its own setting or by that of a tenant.
@@ -39,16 +39,16 @@ pub fn events(shared: &Shared) -> EventClasses {
     shared.config.get().notify.wanted().or(shared.accounts.events())
 }
 
-/// What clients of this node want to be told of the shards that are here.
+/// Returns the event classes that clients need from local shards.
 fn wanted(shared: &Shared) -> EventClasses {
     let events = events(shared);
     if shared.tracking.is_on() { events.or(EventClasses::CHANGES) } else { events }
 }
 
-/// Has the engine take note of what anybody wants to be told, and of nothing else. To be called whenever
-/// that may have changed.
+/// Makes the engines record exactly the events that clients need. Must be called whenever that set
+/// may have changed.
 pub fn listen(shared: &Shared) {
-    // Who comes later knows better.
+    // Serialize updates, so that the latest state wins.
     let _alone = shared.listening.lock();
     for router in shared.shards.here() {
         listen_to(shared, router.replica());
@@ -56,7 +56,7 @@ pub fn listen(shared: &Shared) {
     shared.feeds.note_wishes();
 }
 
-/// The same if tenants want events that are not noted yet.
+/// Updates the recorded events if tenants need additional ones.
 pub fn follow_tenants(shared: &Shared) {
     let events = shared.accounts.events();
     if events != EventClasses::NONE && !shared.first_replica().listened().contains(events) {
@@ -64,13 +64,13 @@ pub fn follow_tenants(shared: &Shared) {
     }
 }
 
-/// The same for one replica.
+/// Updates the recorded events of one replica.
 pub fn listen_to(shared: &Shared, replica: &Replica) {
     replica.listen(wanted(shared));
 }
 
-/// Tells whatever happens to the keys of all replicas that this node has, for ever. `begun` is dropped once
-/// nothing that happens from then on can be taken for old news.
+/// Delivers the events of all local replicas, forever. `begun` is dropped once new events can no
+/// longer be mistaken for replayed ones.
 pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
     let mut begun = Some(begun);
     let (mut changes, mut telling) =
@@ -97,8 +97,8 @@ pub async fn tell_all(shared: &Arc<Shared>, begun: Sender<()>) {
     }
 }
 
-/// Drops the changes that the log had when this node started: they were told before, or to nobody. A client that read
-/// so early may have cached old values, and is told to forget them.
+/// Discards the events from log replay at startup. Invalidates client caches, in case a client read
+/// an old value that early.
 fn drop_old_news(shared: &Shared, replica: &Replica) {
     let watches = Arc::clone(replica.read().watches());
     if !replica.take_happened(&watches.events).happenings.is_empty() {
@@ -106,7 +106,7 @@ fn drop_old_news(shared: &Shared, replica: &Replica) {
     }
 }
 
-/// Tells whatever happens to the keys of one replica.
+/// Delivers the events of one replica.
 async fn tell(shared: &Shared, replica: &Replica) {
     let bell = Arc::new(Bell::new());
     let watches = Arc::clone(replica.read().watches());
@@ -124,7 +124,7 @@ async fn tell(shared: &Shared, replica: &Replica) {
     }
 }
 
-/// Tells what there is; returns its [`Happened::round`].
+/// Delivers the queued events and returns their [`Happened::round`].
 async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
     let Happened { happenings, lost, round, .. } = replica.take_happened(events);
     let told = shared.feeds.told(replica.shard());
@@ -142,8 +142,7 @@ async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
     round
 }
 
-/// Tells clients of this node what has happened in a shard, which it leads or not. Where two sources tell events
-/// of a shard, each is told once.
+/// Delivers a shard's events to this node's clients, deduplicated if the shard has two sources.
 pub async fn deliver(
     shared: &Shared,
     happenings: Vec<Noted>,
@@ -153,27 +152,28 @@ pub async fn deliver(
     let (settings, wake_list) = (shared.config.get(), WakeList::default());
     let events = events(shared);
     let is_news = |class, index| {
-        // No entry makes a read miss.
+        // Key misses belong to no log entry.
         class == EventClasses::MISSED
             || source.is_none_or(|(told, source)| told.is_news(index, source))
     };
-    // Those who keep whole families of keys are told once of each.
+    // BCAST clients get each changed key once.
     let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
     let tenant_of = |db: Option<Db>| database::tenant(db?.0);
     for (number, Noted { index, class, what }) in happenings.into_iter().enumerate() {
         match what {
             Happening::Event { name, db, key } => {
-                // The rest other nodes want to be told.
+                // Other classes were recorded only for other nodes.
                 if events.contains(class) && is_news(class, index) {
-                    // Who misses a key is told so by the node that was asked for it.
+                    // A key miss is reported by the node that served the read.
                     let is_for_all = leads || class == EventClasses::MISSED;
                     publish(shared, &settings, &wake_list, (class, &name, db, &key), is_for_all);
                 }
             }
-            // To be told of a change twice does no harm, and a replica here may be read behind the others.
+            // Not deduplicated: a repeated invalidation is harmless, and a lagging local replica
+            // may be read.
             Happening::Changed { db, key, origin } => {
                 shared.tracking.invalidate(shared, &settings, (db, &key), origin);
-                // More than one has changed it: then nobody is spared the news.
+                // If several sessions changed the key, NOLOOP exempts none of them.
                 changed
                     .entry(tenant_of(db))
                     .or_default()
@@ -204,7 +204,7 @@ pub async fn deliver(
     }
 }
 
-/// Tells an event to those who subscribe to it: all, or those who did not come by the direct port.
+/// Publishes a keyspace notification. Unless `is_for_all`, clients on the direct port are skipped.
 fn publish(
     shared: &Shared,
     settings: &Settings,

@@ -1,9 +1,9 @@
-//! The keys that clients cache, each with the numbers of these clients.
+//! The tracking table: cached keys and the ids of the clients that cache them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The memory of a key beside its name, and of each client that caches it.
+/// Memory overhead per key, excluding its name, and per client that caches it.
 const KEY_BYTES: usize = 128;
 const CLIENT_BYTES: usize = 16;
 
@@ -12,7 +12,7 @@ const CLIENT_BYTES: usize = 16;
 pub(super) struct TrackedKeys {
     clients: BTreeMap<Box<[u8]>, Vec<u64>>,
     name_bytes: usize,
-    /// Each key with each client that caches it.
+    /// Number of (key, client) pairs.
     pub items: usize,
 }
 
@@ -49,7 +49,7 @@ impl TrackedKeys {
         }
     }
 
-    /// The key that makes room for `name`: the next in order, or the first.
+    /// Returns the key to evict for `name`: the next in order, wrapping around.
     pub fn victim(&self, name: &[u8]) -> Option<Box<[u8]>> {
         let behind = self.clients.range::<[u8], _>((Bound::Excluded(name), Bound::Unbounded));
         behind.chain(&self.clients).next().map(|(other, _)| other.clone())

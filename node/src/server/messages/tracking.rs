@@ -1,11 +1,11 @@
-//! Which clients keep what they have read (CLIENT TRACKING), and are told when it changes.
+//! Client-side caching (CLIENT TRACKING).
 //!
-//! A key is noted before it is read, wherever it is read: so no change in between is missed. The client
-//! is told once, and the key forgotten: if it reads it again, it is noted again. What it is told comes
-//! behind the replies to all commands that came before, so whatever it has kept of them it drops then. And it
-//! comes before the reply to whatever the client sends once the change was answered: its connection waits until
-//! all is told that has happened ([`Tracking::settle`]).
-//! With BCAST nothing is noted: the client names the beginnings of keys, and is told of each that changes.
+//! A key is tracked before it is read, on whichever node, so no change is missed. It is invalidated
+//! once and then untracked until the next read. An invalidation follows the replies to all earlier
+//! commands, so it covers what they returned. It precedes the reply to any request sent after the
+//! change was acknowledged, because the connection waits for pending events ([`Tracking::settle`]).
+//!
+//! With BCAST no keys are tracked: the client registers prefixes and gets every matching change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -29,15 +29,15 @@ use crate::server::Shared;
 use crate::server::clients::outbox::Message;
 use crate::server::clients::registry::{Class, Client};
 
-/// The channel on which clients of RESP2 are told.
+/// The invalidation channel for RESP2 clients.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// For so long a client waits until another, which is told in its place, has taken that.
+/// How long a client waits for its redirect target to be sent the invalidations.
 const REDIRECTED: Duration = Duration::from_millis(10);
-/// Keys that are forgotten in a second because there may be fewer than before.
+/// Maximum keys evicted per second after the table limit is lowered.
 const FORGOTTEN_AT_ONCE: usize = 100_000;
 
-/// A tenant's keys take this part of what its connections may hold.
+/// A tenant's tracking table may use its buffer quota divided by this.
 const TENANT_PART: u64 = 16;
 
 /// Clients by tenant and number.
@@ -47,54 +47,54 @@ fn of_tenant(trackers: &Trackers, tenant: Option<u64>) -> impl Iterator<Item = &
     trackers.range((tenant, 0)..=(tenant, u64::MAX)).map(|(_, tracker)| tracker)
 }
 
-/// Beginnings of keys.
+/// BCAST key prefixes.
 pub type Prefixes = BTreeSet<Box<[u8]>>;
 
-/// Which of the keys that it reads a client keeps.
+/// Which keys are tracked for a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// All.
+    /// All keys read.
     #[default]
     All,
-    /// Those of commands behind CLIENT CACHING YES.
+    /// Only keys read after CLIENT CACHING YES.
     OptIn,
-    /// All but those of commands behind CLIENT CACHING NO.
+    /// All keys read, except after CLIENT CACHING NO.
     OptOut,
-    /// Whatever begins with one of these, read or not.
+    /// All keys with one of these prefixes, read or not.
     Broadcast(Prefixes),
 }
 
-/// What CLIENT TRACKING asks for.
+/// The options of CLIENT TRACKING.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wishes {
     /// Which keys.
     pub mode: Mode,
-    /// Another client is told, of this number; 0: this one.
+    /// The id of the client that receives the invalidations; 0 for this client.
     pub redirect: u64,
-    /// It is not told of what it changes itself.
+    /// NOLOOP: skip the client's own changes.
     pub no_loop: bool,
 }
 
-/// A client that is told.
+/// A client with tracking enabled.
 #[derive(Debug)]
 pub struct Tracker {
     client: Arc<Client>,
     tenant: Option<u64>,
-    /// The memory that all keys of its tenant may take.
+    /// Memory quota for its tenant's tracking table.
     bytes_max: u64,
-    /// The number by which all nodes know its connection.
+    /// The cluster-wide session id.
     session: u64,
-    /// It reads only what is here.
+    /// The client uses the direct port, so it reads only local shards.
     is_direct: bool,
-    /// What it asked for.
+    /// The tracking options.
     pub wishes: Wishes,
 }
 
-/// A client's part in it, until this is dropped.
+/// Keeps tracking enabled for a client until dropped.
 #[derive(Debug)]
 pub struct Tracked {
     tracking: Arc<Tracking>,
-    /// What is known of the client.
+    /// The client's tracking state.
     pub tracker: Arc<Tracker>,
 }
 
@@ -102,7 +102,7 @@ impl Drop for Tracked {
     fn drop(&mut self) {
         let (client, tenant) = (&self.tracker.client, self.tracker.tenant);
         let mut trackers = self.tracking.trackers.write();
-        // Another may have taken its place.
+        // A later CLIENT TRACKING may have replaced this tracker.
         if trackers
             .get(&(tenant, client.id))
             .is_some_and(|tracker| Arc::ptr_eq(tracker, &self.tracker))
@@ -116,25 +116,25 @@ impl Drop for Tracked {
     }
 }
 
-/// All clients that are told, and what they keep.
+/// All tracking clients and their cached keys.
 #[derive(Debug, Default)]
 pub struct Tracking {
     trackers: RwLock<Trackers>,
-    /// By the tenant of the clients that keep them.
+    /// The tracking tables, by tenant.
     keys: Mutex<BTreeMap<Option<u64>, TrackedKeys>>,
-    /// Of each replica here.
+    /// One event source per local replica.
     sources: RwLock<Vec<Arc<Source>>>,
 }
 
-/// What happens to the keys of a replica, and how much of it is told.
+/// A replica's events and their delivery progress.
 #[derive(Debug)]
 struct Source {
     watches: Arc<Watches>,
-    /// The last [`Happened::round`](cairn_engine::Happened) of which clients were told all.
+    /// The last [`Happened::round`](cairn_engine::Happened) that was fully delivered.
     told: watch::Sender<u64>,
 }
 
-/// The part of whoever tells what happens in a replica, until this is dropped.
+/// Keeps a replica registered as an event source until dropped.
 #[derive(Debug)]
 pub struct Telling<'t> {
     tracking: &'t Tracking,
@@ -142,7 +142,7 @@ pub struct Telling<'t> {
 }
 
 impl Telling<'_> {
-    /// Takes note that clients were told all of this round.
+    /// Records that `round` was fully delivered.
     pub fn note_told(&self, round: u64) {
         self.source.told.send_if_modified(|told| std::mem::replace(told, round) != round);
     }
@@ -151,37 +151,37 @@ impl Telling<'_> {
 impl Drop for Telling<'_> {
     fn drop(&mut self) {
         self.tracking.sources.write().retain(|source| !Arc::ptr_eq(source, &self.source));
-        // Nobody will tell who waits.
+        // Release all waiters.
         self.note_told(u64::MAX);
     }
 }
 
-/// What INFO says of it.
+/// Tracking statistics for INFO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingCounts {
-    /// Clients that are told.
+    /// Tracking clients.
     pub clients: usize,
-    /// Keys that are kept.
+    /// Tracked keys.
     pub keys: usize,
-    /// Each with each client that keeps it.
+    /// (Key, client) pairs.
     pub items: usize,
-    /// Beginnings of keys.
+    /// Distinct BCAST prefixes.
     pub prefixes: usize,
 }
 
 impl Tracking {
-    /// Whether any client is told.
+    /// Whether any client has tracking enabled.
     pub fn is_on(&self) -> bool {
         !self.trackers.read().is_empty()
     }
 
-    /// Whether any is told of the keys of all shards: only clients of the direct port read nothing but what is
-    /// here.
+    /// Whether any tracking client can read remote shards, which all can except those on the direct
+    /// port.
     pub fn concerns_all_shards(&self) -> bool {
         self.trackers.read().values().any(|tracker| !tracker.is_direct)
     }
 
-    /// Has a client told from now on, whose connection has the number `session` among those of all nodes.
+    /// Enables tracking for a client. `session` is its cluster-wide session id.
     pub fn begin(
         self: &Arc<Self>,
         (client, session): (&Arc<Client>, u64),
@@ -205,7 +205,7 @@ impl Tracking {
         Tracked { tracking: Arc::clone(self), tracker }
     }
 
-    /// Takes note that somebody tells what happens in a replica from now on.
+    /// Registers a replica as an event source.
     pub fn tell_of(&self, watches: &Arc<Watches>) -> Telling<'_> {
         let (watches, told) = (Arc::clone(watches), watch::Sender::new(0));
         let source = Arc::new(Source { watches, told });
@@ -213,19 +213,20 @@ impl Tracking {
         Telling { tracking: self, source }
     }
 
-    /// Waits until `tracker`, or whom it has named, is told all that has happened to keys here until now.
+    /// Waits until all local changes so far have been delivered to `tracker` or its redirect
+    /// target.
     pub async fn settle(&self, shared: &Shared, tracker: &Tracker) {
         let sources: Vec<Arc<Source>> = self.sources.read().clone();
         for source in sources {
             let round = source.watches.events.told_by();
             if *source.told.borrow() < round {
-                // The sender is here.
+                // Cannot fail: `source` owns the sender.
                 let _ = source.told.subscribe().wait_for(|told| *told >= round).await;
             }
         }
         let Some(other) = shared.clients.get(tracker.wishes.redirect) else { return };
         let since = Instant::now();
-        // Its connection is awake already, and mostly done in less than a timer takes.
+        // The target is already awake and usually finishes within a timer tick, so yield first.
         while other.outbox.has_some() && since.elapsed() < REDIRECTED {
             match since.elapsed() < REDIRECTED / 10 {
                 true => yield_now().await,
@@ -234,7 +235,7 @@ impl Tracking {
         }
     }
 
-    /// What INFO says of it.
+    /// Returns the statistics for INFO.
     pub fn counts(&self) -> TrackingCounts {
         let trackers = self.trackers.read();
         let prefixes = trackers.values().filter_map(|tracker| match &tracker.wishes.mode {
@@ -251,7 +252,7 @@ impl Tracking {
         }
     }
 
-    /// Takes note that a client is about to read the keys that a command names.
+    /// Tracks the keys that a client's command is about to read.
     pub fn remember(
         &self,
         shared: &Shared,
@@ -276,7 +277,7 @@ impl Tracking {
         }
     }
 
-    /// Has clients forget a key to make room for `name`.
+    /// Evicts and invalidates one key to make space for `name`.
     fn forget_one(&self, shared: &Shared, settings: &Settings, tenant: Option<u64>, name: &[u8]) {
         let victim = self.keys.lock().get(&tenant).and_then(|keys| keys.victim(name));
         if let Some(victim) = victim {
@@ -284,8 +285,7 @@ impl Tracking {
         }
     }
 
-    /// Has clients forget keys until there are as few as `tracking-table-max-keys` says by now, or until enough was done
-    /// for one time.
+    /// Evicts keys down to `tracking-table-max-keys`, with bounded work per call.
     pub fn keep_limit(&self, shared: &Shared, settings: &Settings) {
         for _ in 0..FORGOTTEN_AT_ONCE {
             if !self.keys.lock().get(&None).is_some_and(|keys| has_too_many(keys, settings)) {
@@ -295,8 +295,7 @@ impl Tracking {
         }
     }
 
-    /// Has the clients that keep a key of a database forget it; the one whose session has changed it, `origin`,
-    /// may be spared.
+    /// Invalidates a key. With NOLOOP, the session `origin` that changed it is skipped.
     pub fn invalidate(
         &self,
         shared: &Shared,
@@ -322,8 +321,7 @@ impl Tracking {
         let trackers = self.trackers.read();
         let mut told = Vec::new();
         if let Some(keys) = self.keys.lock().get_mut(&tenant) {
-            // A spared client is told of the next change: it may have asked for the key behind this one, in
-            // the same pipeline.
+            // A skipped client stays tracked: it may have read the key later in the same pipeline.
             keys.retain(key, |id| {
                 let Some(tracker) = trackers.get(&(tenant, *id)) else { return false };
                 let is_spared =
@@ -339,8 +337,8 @@ impl Tracking {
         }
     }
 
-    /// Has clients forget all that they keep: all clients, or those that may use a family. Database 0 stands for the
-    /// first sixteen.
+    /// Invalidates the entire caches of all clients, or of those that may use `family`. Database 0
+    /// stands for the first sixteen.
     pub fn invalidate_all(&self, shared: &Shared, settings: &Settings, family: Option<Db>) {
         let trackers = self.trackers.read();
         let is_told = |tracker: &&Arc<Tracker>| match family {
@@ -352,7 +350,7 @@ impl Tracking {
         tell(shared, settings, None, trackers.values().filter(is_told));
     }
 
-    /// The same, unless nobody keeps anything: changes may have been missed.
+    /// Invalidates all caches after changes may have been missed, unless nothing is cached.
     pub fn forget_kept(&self, shared: &Shared, settings: &Settings) {
         let keeps_unread =
             |tracker: &Arc<Tracker>| matches!(tracker.wishes.mode, Mode::Broadcast(_));
@@ -362,15 +360,16 @@ impl Tracking {
         }
     }
 
-    /// Closes the connections of all clients that are told of the keys of all shards: this node does not hear of
-    /// all changes any more.
+    /// Closes the tracking clients that can read remote shards, because this node no longer
+    /// receives all changes.
     pub fn break_off(&self) {
         let trackers = self.trackers.read();
         let told = trackers.values().filter(|tracker| !tracker.is_direct);
         told.for_each(|tracker| tracker.client.kill());
     }
 
-    /// Tells those who have named beginnings of keys which of them have changed, and by whom.
+    /// Sends invalidations to BCAST clients. `changed` maps each key to the session that changed
+    /// it.
     pub fn broadcast(
         &self,
         shared: &Shared,
@@ -424,7 +423,7 @@ impl Tracker {
     }
 }
 
-/// Tells clients, or whom they have named, to forget these keys, or all.
+/// Sends an invalidation of `keys`, or of everything, to each tracker or its redirect target.
 fn tell<'t>(
     shared: &Shared,
     settings: &Settings,
@@ -438,7 +437,7 @@ fn tell<'t>(
             keys.iter().for_each(|key| w.bulk(key));
         }
     };
-    // RESP2 has no messages but those of channels, and the replies to whoever subscribes to one.
+    // RESP2 has no pushes, so only subscribers can be notified.
     let to_any = |w: &mut Writer<'_>| {
         if w.proto() == Proto::Resp3 {
             w.push(2);

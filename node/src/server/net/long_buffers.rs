@@ -1,19 +1,19 @@
-//! The buffers of long requests, kept for a moment for the next ones. Fresh pages cost more than all copies of a long
-//! value together, and a buffer that grows is copied again and again.
+//! A short-lived cache of buffers for large requests. Faulting in fresh pages costs more than all
+//! copies of a large value together, and a growing buffer is copied repeatedly.
 
 use std::cell::RefCell;
 
-/// The most bytes that a thread keeps.
+/// Maximum cached bytes per thread.
 const KEPT_BYTES_MAX: usize = 256 << 20;
-/// A client that sends less than this part of what it claims cannot hold a buffer.
+/// A request gets a cached buffer only after its announced size divided by this has arrived.
 const ARRIVED_PART: usize = 16;
 
-/// The idle buffers of one thread, each with whether it came since the last look.
+/// One thread's idle buffers, each flagged if it was returned since the last sweep.
 #[derive(Debug, Default)]
 pub(crate) struct LongBuffers(RefCell<Vec<(Vec<u8>, bool)>>);
 
 impl LongBuffers {
-    /// Keeps a buffer, unless there are enough.
+    /// Caches a buffer unless the cache is full.
     pub(crate) fn keep(&self, mut buffer: Vec<u8>) {
         let mut all = self.0.borrow_mut();
         let kept_bytes: usize = all.iter().map(|(buffer, _)| buffer.capacity()).sum();
@@ -23,8 +23,8 @@ impl LongBuffers {
         }
     }
 
-    /// The shortest buffer that has room for a request, and for no more than twice its bytes. None before a part of
-    /// the request has arrived.
+    /// Takes the smallest buffer with one to two times the request's size. Returns `None` until
+    /// enough of the request has arrived.
     pub(crate) fn take(&self, arrived_bytes: usize, len_bytes: usize) -> Option<Vec<u8>> {
         if arrived_bytes < len_bytes / ARRIVED_PART {
             return None;
@@ -36,7 +36,7 @@ impl LongBuffers {
         Some(all.swap_remove(at).0)
     }
 
-    /// Frees the buffers that nobody has taken since the last call.
+    /// Frees the buffers that were unused since the last call.
     pub(crate) fn drop_idle(&self) {
         self.0.borrow_mut().retain_mut(|(_, is_recent)| std::mem::take(is_recent));
     }

@@ -1,4 +1,4 @@
-//! A client's bytes: sockets, TLS and buffers.
+//! Client networking: sockets, TLS and buffers.
 
 pub mod certificate;
 pub(crate) mod long_buffers;

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
-/// Such a thread, with a runtime of its own.
+/// A listener thread with its own runtime.
 #[derive(Debug)]
 pub struct PortThread {
     stop: oneshot::Sender<()>,
@@ -15,10 +15,11 @@ pub struct PortThread {
 }
 
 impl PortThread {
-    /// Starts it. `register` hands sockets to its runtime, and `spawn` begins their local tasks on the thread.
+    /// Starts the thread. `register` adds the sockets to its runtime, and `spawn` starts their
+    /// tasks on it.
     ///
     /// # Errors
-    /// The system refuses a thread, a runtime or a socket.
+    /// The thread or runtime cannot be created, or a socket cannot be registered.
     pub fn start<S: Send + 'static>(
         name: &str,
         register: impl FnOnce() -> io::Result<S>,
@@ -48,10 +49,10 @@ impl PortThread {
     }
 }
 
-/// Hands listeners to the current runtime.
+/// Registers listeners with the current runtime.
 ///
 /// # Errors
-/// The system refuses one.
+/// A listener cannot be registered.
 pub fn register(listeners: Vec<std::net::TcpListener>) -> io::Result<Vec<TcpListener>> {
     listeners.into_iter().map(TcpListener::from_std).collect()
 }

@@ -1,9 +1,9 @@
-//! A client's connection as a stream of bytes, plain or under TLS.
+//! A client's byte stream, plaintext or TLS.
 //!
-//! Whoever uses it asks the socket's readiness, tries, and waits. On a plain connection each call is the
-//! socket's own. Under TLS bytes are decrypted into the buffer of whoever reads, and encrypted out of the
-//! memory of whoever writes, the pool's pages among it: at most [`ENCRYPTED_BYTES_MAX`] lie encrypted
-//! until the socket takes them, and those count as sent only then.
+//! The API is readiness-based. Plaintext calls go straight to the socket. TLS decrypts into the
+//! reader's buffer and encrypts directly from the writer's memory, including pool pages. At most
+//! [`ENCRYPTED_BYTES_MAX`] of ciphertext is buffered, and counts as sent only once the socket
+//! accepts it.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -21,10 +21,10 @@ use rustls::ServerConnection;
 use tokio::io::{AsyncRead, AsyncReadExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// What is encrypted before the socket has taken it.
+/// Maximum buffered ciphertext.
 const ENCRYPTED_BYTES_MAX: usize = 64 << 10;
-/// What one connection may have encrypted before the thread's others have a turn: a reader as fast as the
-/// cipher would never let it wait.
+/// Bytes that a connection may encrypt before yielding. With a fast reader it would otherwise never
+/// block.
 const TURN_BYTES: usize = 1 << 20;
 
 /// A client's connection.
@@ -34,16 +34,16 @@ pub(crate) enum Stream {
     Tls(Box<Tls>),
 }
 
-/// The same while it belongs to no thread.
+/// A stream that is detached from any runtime.
 pub(crate) type Parted = (std::net::TcpStream, Option<Box<ServerConnection>>);
 
-/// One under TLS, its handshake done.
+/// A TLS stream after its handshake.
 pub(crate) struct Tls {
     socket: TcpStream,
     session: RefCell<ServerConnection>,
-    /// Bytes of the last write that are encrypted and not all sent: whoever writes gives them again.
+    /// Bytes of the last write that are encrypted but not fully sent. The caller passes them again.
     encrypted: Cell<usize>,
-    /// Bytes sent since others had a turn.
+    /// Bytes sent since the last yield.
     turn: Cell<usize>,
 }
 
@@ -55,7 +55,7 @@ impl Stream {
         Stream::Tls(Box::new(Tls { socket, session: RefCell::new(*session), encrypted, turn }))
     }
 
-    /// Takes it from this thread. All that was written must have [been sent](Self::has_sent_all).
+    /// Detaches the stream from this thread. All output must have [been sent](Self::has_sent_all).
     pub fn part(self) -> io::Result<Parted> {
         match self {
             Stream::Plain(socket) => socket.into_std().map(|socket| (socket, None)),
@@ -66,12 +66,12 @@ impl Stream {
         }
     }
 
-    /// Gives it to this thread.
+    /// Attaches a stream to this thread.
     pub fn join((socket, session): Parted) -> io::Result<Stream> {
         TcpStream::from_std(socket).map(|socket| Stream::new(socket, session))
     }
 
-    /// Whether nothing is left of what was written.
+    /// Whether no output is buffered.
     pub fn has_sent_all(&self) -> bool {
         match self {
             Stream::Plain(_) => true,
@@ -79,7 +79,7 @@ impl Stream {
         }
     }
 
-    /// Tells a peer under TLS that this is the end and no cut, if the socket takes it at once.
+    /// Sends TLS `close_notify`, if that is possible without blocking.
     pub fn close(&mut self) {
         let Stream::Tls(tls) = self else { return };
         let session = tls.session.get_mut();
@@ -89,7 +89,7 @@ impl Stream {
         {}
     }
 
-    /// Reads as much as `buffer` has room for, of what is there. 0 at the end.
+    /// Reads into the spare capacity of `buffer`. Returns 0 at EOF.
     pub fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -108,7 +108,7 @@ impl Stream {
         }
     }
 
-    /// The same without waiting.
+    /// Like `poll_read`, but fails with `WouldBlock` instead of waiting.
     pub fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         match self {
             Stream::Plain(socket) => uninterrupted(|| socket.try_read_buf(buffer)),
@@ -128,7 +128,7 @@ impl Stream {
         }
     }
 
-    /// Sends some of `bytes`. Whoever is told that it would block gives the same bytes again.
+    /// Sends some of `bytes`. After `WouldBlock`, the caller must retry with the same bytes.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Plain(socket) => uninterrupted(|| socket.try_write(bytes)),
@@ -136,7 +136,7 @@ impl Stream {
         }
     }
 
-    /// The same with bytes that lie in several places.
+    /// The vectored form of `try_write`.
     pub fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Stream::Plain(socket) => uninterrupted(|| socket.try_write_vectored(pieces)),
@@ -156,7 +156,7 @@ impl Stream {
         uninterrupted(|| socket.try_io(Interest::WRITABLE, &mut send))
     }
 
-    /// As many bytes as one write takes at most; gathering more is in vain.
+    /// Returns the most bytes that one write can accept.
     pub fn bytes_at_once(&self) -> u64 {
         match self {
             Stream::Plain(_) => u64::MAX,
@@ -164,7 +164,7 @@ impl Stream {
         }
     }
 
-    /// Whether a write may get on.
+    /// Polls for write readiness.
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(socket) => socket.poll_write_ready(cx),
@@ -190,7 +190,7 @@ impl Stream {
 }
 
 impl Tls {
-    /// Whether something waits to be read, be it the end.
+    /// Whether decrypted data or EOF is ready to be read.
     fn has_decrypted(&self) -> bool {
         let mut session = self.session.borrow_mut();
         let waits = session.reader().fill_buf().map(|_| ());
@@ -217,7 +217,7 @@ impl Tls {
     }
 }
 
-/// Polls until no signal interrupts it.
+/// Polls, retrying on EINTR.
 fn poll_uninterrupted<T>(mut poll: impl FnMut() -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
     loop {
         match poll() {
@@ -227,7 +227,7 @@ fn poll_uninterrupted<T>(mut poll: impl FnMut() -> Poll<io::Result<T>>) -> Poll<
     }
 }
 
-/// Decrypts what `socket` has into `buffer`, at most `room` bytes. 0 at the end.
+/// Decrypts up to `room` bytes from `socket` into `buffer`. Returns 0 at EOF.
 fn decrypt(
     session: &mut ServerConnection,
     socket: &mut dyn Read,
@@ -261,13 +261,12 @@ fn decrypt(
             }
             Err(error) => Err(error),
         };
-        // What went wrong behind bytes that are good shows again at the next read.
+        // An error after valid bytes recurs on the next read.
         return if left < room { Ok(room - left) } else { outcome.map(|()| 0) };
     }
 }
 
-/// A socket that is read by whoever may wait for it. A read that did not fill the buffer spares the next
-/// one, which would find nothing.
+/// Adapts `poll_read` to `Read`. A short read clears readiness, which saves a futile system call.
 struct Polled<'a, 'w> {
     socket: &'a mut TcpStream,
     cx: &'a mut Context<'w>,
@@ -284,7 +283,7 @@ impl Read for Polled<'_, '_> {
     }
 }
 
-/// A socket that is tried.
+/// Adapts a socket's non-blocking `try_*` calls to `Read` and `Write`.
 pub(crate) struct Tried<'a>(pub &'a TcpStream);
 
 impl Read for Tried<'_> {

@@ -13,19 +13,20 @@ use crate::ops::config::Settings;
 /// The socket's name in `--dir`, unless `--unixsocket` gives a path.
 const NAME: &str = "cairn.sock";
 
-/// A socket that is listened on. Its file goes with it.
+/// A listening Unix socket. Its file is removed on drop.
 #[derive(Debug)]
 pub struct UnixSocket {
-    /// Clients wait here until they are accepted.
+    /// The listener.
     pub listener: UnixListener,
     path: PathBuf,
 }
 
 impl UnixSocket {
-    /// Listens where the settings say, and leaves the path in them: an empty one if there is no socket.
+    /// Listens at the configured path and stores the actual path in `settings`; empty if there is
+    /// no socket.
     ///
     /// # Errors
-    /// A path that was given cannot be used. The default one is left out then.
+    /// An explicit path is unusable. An unusable default path only disables the socket.
     pub fn listen(settings: &mut Settings) -> Result<Option<UnixSocket>, String> {
         let given = settings.unixsocket.replace(PathBuf::new());
         let is_given = given.is_some();
@@ -58,13 +59,14 @@ impl UnixSocket {
             fs::symlink_metadata(&path).is_ok_and(|there| there.file_type().is_socket());
         let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         if is_socket && UnixStream::connect(&path).is_err_and(is_refused) {
-            // A process that was killed has left it.
+            // A stale socket, left by a killed process.
             fs::remove_file(&path)?;
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.bind(&SockAddr::unix(&path)?)?;
         let bound = UnixSocket { listener: socket.try_clone()?.into(), path };
-        // Nobody can connect before the socket listens, so nobody gets in by the wider mode that it was made with.
+        // Set the mode before listening, so that no client can connect under the wider initial
+        // mode.
         if settings.unixsocketperm != 0 {
             fs::set_permissions(&bound.path, Permissions::from_mode(settings.unixsocketperm))?;
         }
@@ -76,7 +78,7 @@ impl UnixSocket {
 
 impl Drop for UnixSocket {
     fn drop(&mut self) {
-        // The next start removes a file that stays.
+        // If this fails, the next start removes the file.
         let _ = fs::remove_file(&self.path);
     }
 }

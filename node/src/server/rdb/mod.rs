@@ -50,12 +50,12 @@ struct State {
     /// The position that the file includes, and an estimate of the earlier changes that it lacks.
     saved: Position,
     earlier_changes: u64,
-    /// What SHUTDOWN said: SAVE or NOSAVE.
+    /// The SAVE or NOSAVE argument of SHUTDOWN.
     saves_at_stop: Option<bool>,
     status: Status,
 }
 
-/// What INFO and LASTSAVE report.
+/// The save status reported by INFO and LASTSAVE.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Status {
     /// Operations that the file lacks.
@@ -72,7 +72,7 @@ pub struct Status {
     pub count: u64,
 }
 
-/// How far this node's replicas have come.
+/// The applied position, summed over this node's replicas.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     ops: u64,
@@ -137,7 +137,7 @@ impl Saves {
         }
     }
 
-    /// Takes note of SHUTDOWN SAVE or SHUTDOWN NOSAVE.
+    /// Records SHUTDOWN SAVE or SHUTDOWN NOSAVE.
     pub fn set_saves_at_stop(&self, saves: bool) {
         self.state.lock().saves_at_stop = Some(saves);
     }
@@ -153,7 +153,7 @@ impl Saves {
 /// A save that runs in a thread of its own.
 #[derive(Debug)]
 pub struct Running {
-    /// Gets a value once later writes stay out of the file. It is closed if the save fails before that.
+    /// Fires once the point-in-time view is captured. Closed if the save fails before that.
     pub captured: oneshot::Receiver<()>,
     /// Gets the outcome.
     pub done: oneshot::Receiver<Result<(), String>>,
@@ -200,14 +200,15 @@ pub fn save_if_due(shared: &Arc<Shared>) {
     }
 }
 
-/// Leaves the files from which Redis would load all data. No client is served any more.
+/// Writes the files from which Redis can load all data. Called after the last client has gone.
 ///
 /// # Errors
 /// The files are stale or missing.
 pub fn save_at_stop(shared: &Shared) -> Result<(), String> {
     let (saves, settings) = (&shared.saves, shared.config.get());
     let (dir, files) = (&settings.dir, &settings.redis_files);
-    // The cluster of a member takes writes after this stop, or has lost its majority by now.
+    // Not by default on a member: its cluster keeps taking writes, or has already lost its
+    // majority.
     let by_default = saves.is_automatic(shared) && shared.first_replica().is_alone();
     let mut state = saves.state.lock();
     // A running save is cancelled by the stop.
@@ -320,7 +321,7 @@ pub struct Snapshot {
 /// Writes a snapshot, once the previous one has been dropped.
 ///
 /// # Errors
-/// Why there is none.
+/// The snapshot cannot be written.
 pub async fn snapshot(shared: &Arc<Shared>) -> Result<Snapshot, String> {
     let turn = Arc::clone(&shared.saves.sync_turn).lock_owned().await;
     let (shared, (sender, outcome)) = (Arc::clone(shared), oneshot::channel());

@@ -1,6 +1,6 @@
-//! A consistent view of all data, with every write that was acknowledged before.
+//! A point-in-time view of all data, including every write acknowledged before it.
 //!
-//! With one shard it is a pinned root. The shards of a sharded cluster may lie on other nodes, so their view is a
+//! With one shard it is a pinned root. Multiple shards may be on other nodes, so their view is a
 //! backup, unpacked into pools in a working directory.
 
 use std::fmt::Display;
@@ -27,9 +27,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const CANCELLED: &str = "the node is stopping, or the client has gone";
 
-/// The data as of one time.
+/// A point-in-time view of the data.
 pub(super) struct Moment {
-    /// That time.
+    /// The time of the capture.
     pub(super) now_ms: u64,
     /// No keys were migrating, so no shard hides any.
     units: Units,
@@ -44,7 +44,7 @@ enum Data {
 }
 
 impl Moment {
-    /// Captures the data. `on_capture` is called once later writes stay out of them.
+    /// Captures the data. `on_capture` is called once later writes can no longer affect it.
     pub(super) fn capture(
         shared: &Shared,
         work_dir: &Path,
@@ -87,7 +87,8 @@ impl Moment {
         views.into_iter().map(|view| (view, &self.units)).collect()
     }
 
-    /// Whether writers wait for space that this view keeps from being freed. They come first, as with a backup.
+    /// Whether writers are stalled on space that this view pins. Writers take priority, as with a
+    /// backup.
     pub(super) fn blocks_writers(&self) -> bool {
         matches!(&self.data, Data::Pinned(replica, _, before) if replica.pin_shortages() > *before)
     }
@@ -146,7 +147,7 @@ fn copy(from: impl Read, dir: &Path) -> Result<Data, String> {
     Ok(Data::Copied(Box::new(first), stores.iter().map(pin).collect::<Result<_, _>>()?))
 }
 
-/// The bytes of a backup.
+/// Reads a backup as a byte stream.
 struct Pieces<'a> {
     runtime: &'a Runtime,
     backup: SpreadBackup,

@@ -27,7 +27,7 @@ pub(super) struct Written {
     pub(super) time_seconds: u64,
 }
 
-/// Writes a file in `work_dir`. `on_capture` is called once later writes stay out of it.
+/// Writes a file in `work_dir`. `on_capture` is called once later writes can no longer affect it.
 pub(super) fn write(
     shared: &Shared,
     work_dir: &Path,

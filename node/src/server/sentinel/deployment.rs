@@ -30,7 +30,7 @@ impl Address {
         }
     }
 
-    /// The address as events have it.
+    /// Formats the address as in events: `host port`.
     fn words(&self) -> String {
         format!("{} {}", self.host, self.port)
     }
@@ -56,7 +56,7 @@ pub(super) struct Instance {
 #[derive(Clone, Debug)]
 pub(super) struct Deployment {
     pub own: NodeId,
-    /// The leader. While none is heard, it is the last one, and not up.
+    /// The leader. Without one, the last known leader, marked as down.
     pub master: Instance,
     pub others: Vec<Instance>,
     /// False where all nodes call themselves masters: libraries would reject them as replicas.
@@ -69,7 +69,8 @@ pub(super) struct Deployment {
 pub(super) type Event = (&'static str, String);
 
 impl Deployment {
-    /// The cluster now; None before this node knows any member. A client has reached this node at `local`.
+    /// Returns the current cluster; `None` until a member is known. `local` is the address that the
+    /// client connected to.
     pub fn of(shared: &Shared, last_master: Option<NodeId>, local: IpAddr) -> Option<Deployment> {
         let (first, leader) = (shared.first_replica(), shared.keeper.first_leader());
         let status = first.status();
@@ -94,7 +95,7 @@ impl Deployment {
         [&self.master].into_iter().chain(&self.others)
     }
 
-    /// A member without a vote is still being filled, and no client is sent to it.
+    /// Returns the replicas to advertise. Learners are still catching up, and are omitted.
     pub fn replicas(&self) -> impl Iterator<Item = &Instance> {
         self.others.iter().filter(|other| self.has_replicas && other.is_voter)
     }
@@ -110,7 +111,7 @@ impl Deployment {
         self.all().filter(|instance| instance.is_voter).count() / 2 + 1
     }
 
-    /// The events since `before`, in Sentinel's words and order. `name` is the master's.
+    /// Returns the events since `before`, in Sentinel's format and order. `name` is the master's.
     pub fn events_since(&self, before: &Deployment, name: &str) -> Vec<Event> {
         let (old, new) = (before.master.address.words(), self.master.address.words());
         let down = |is_up| if is_up { "-sdown" } else { "+sdown" };
@@ -144,7 +145,8 @@ impl Deployment {
     }
 }
 
-/// A node's id. That of a lone node in Redis Cluster would take the engine's lock.
+/// Returns a node's id. A standalone node uses its run id, since its Redis Cluster id needs the
+/// engine's lock.
 pub(super) fn id(shared: &Shared, node: NodeId) -> String {
     match shared.peers {
         Some(_) => id_of(shared, node),

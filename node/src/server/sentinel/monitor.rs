@@ -1,4 +1,5 @@
-//! Follows who leads: it publishes the changes, and sends the clients of a node that is cut off to the other Sentinels.
+//! Tracks the leader: publishes changes, and makes a partitioned node's clients move to other
+//! Sentinels.
 
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,13 +14,12 @@ use super::deployment::{Deployment, Event};
 use crate::ops::clock;
 use crate::server::Shared;
 
-/// Between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(20);
-/// A subscriber that is so many events behind is closed.
+/// A subscriber that lags by this many events is closed.
 const EVENTS_MAX: usize = 1024;
-/// Questions wait for the next leader until so many election timeouts after the last one was lost.
+/// Queries wait for a new leader for this many election timeouts after the last one was lost.
 const ELECTED_WITHIN: u32 = 3;
-/// After so many election timeouts without a leader, the node counts as cut off.
+/// After this many election timeouts without a leader, the node counts as partitioned.
 const CUT_OFF_AFTER: u32 = 6;
 
 /// The state that all connections of the port share.
@@ -32,7 +32,7 @@ pub(super) struct Monitor {
     master: Cell<Option<NodeId>>,
     /// When that node became the master.
     pub switched: Cell<Instant>,
-    /// The first look that found no leader any more.
+    /// When the leader was first found missing.
     lost: Cell<Option<Instant>>,
     is_cut_off: watch::Sender<bool>,
 }
@@ -50,7 +50,7 @@ impl Monitor {
         }
     }
 
-    /// The cluster now, for a client that has reached this node at `local`.
+    /// Returns the current cluster state for a client connected to `local`.
     pub fn look(&self, local: IpAddr) -> Option<Deployment> {
         let seen = Deployment::of(&self.shared, self.master.get(), local)?;
         let master = Some(seen.master.node);
@@ -61,7 +61,8 @@ impl Monitor {
         Some(seen)
     }
 
-    /// The same after an election that is under way. A client takes a short pause better than "no master".
+    /// Like `look`, but waits for an ongoing election. Clients handle a short delay better than "no
+    /// master".
     pub async fn look_after_election(&self, local: IpAddr) -> Option<Deployment> {
         loop {
             let seen = self.look(local)?;
@@ -77,7 +78,7 @@ impl Monitor {
         self.lost.get().is_some_and(|lost| lost.elapsed() >= longest)
     }
 
-    /// Returns once this node is cut off, and at once while it is.
+    /// Resolves when this node is partitioned; immediately if it already is.
     pub async fn until_cut_off(&self) {
         // The sender lives as long as this does.
         let _ = self.is_cut_off.subscribe().wait_for(|is_cut_off| *is_cut_off).await;
@@ -88,7 +89,7 @@ impl Monitor {
         let (mut before, mut was_led) = (None, false);
         while self.shared.peers.is_some() {
             sleep(LOOK).await;
-            // Only a lone node goes by the address that its client has reached.
+            // Only a standalone node uses the local address.
             let seen = self.look(Ipv4Addr::UNSPECIFIED.into());
             // A node that is joining knows no member yet.
             let is_cut_off = seen.as_ref().is_none_or(|seen| self.is_lost_for(seen, CUT_OFF_AFTER));

@@ -83,7 +83,8 @@ pub(super) async fn sentinel(
             w.bulk(master.address.host.as_bytes());
             w.bulk_int(master.address.port.into());
         }
-        // Clients go on to the next Sentinel. An old address would keep them at a node that is cut off.
+        // Clients then try the next Sentinel. A stale address would keep them on a partitioned
+        // node.
         (Query::Address, _) => w.null_array(),
         (Query::Masters, _) => entries(seen.iter().map(|seen| master(monitor, seen)), w),
         (_, None) => return Err(WireError::Static("ERR No such master with that name")),

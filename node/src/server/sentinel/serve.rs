@@ -21,7 +21,7 @@ use crate::server::clients::switchover;
 use crate::server::net::port_thread::{PortThread, register};
 use crate::server::tasks::listener::{TOO_MANY, accepted, tune};
 
-/// A client may take so long for its handshake, and to take a reply.
+/// Timeout for the TLS handshake and for sending a reply.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The port may have no password, and no request to it needs to be long.
 const LIMITS: Limits = Limits {
@@ -72,7 +72,8 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
         };
         let monitor = Rc::clone(&monitor);
         spawn_local(async move {
-            // Several libraries keep to the first Sentinel that takes their connection, whatever it answers.
+            // Several libraries stick to the first Sentinel that accepts their connection, whatever
+            // it replies.
             tokio::select! {
                 biased;
                 () = monitor.until_cut_off() => {}
@@ -87,7 +88,7 @@ async fn accept_all(listener: TcpListener, monitor: Rc<Monitor>, places: Arc<Sem
     }
 }
 
-/// The port speaks TLS if the data port does to which it sends its clients.
+/// Serves a connection, with TLS if the advertised data port uses it.
 async fn meet(socket: TcpStream, monitor: Rc<Monitor>) -> io::Result<()> {
     let settings = monitor.shared.config.get();
     tune(&SockRef::from(&socket), &settings);

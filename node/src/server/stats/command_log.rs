@@ -1,4 +1,4 @@
-//! SLOWLOG and COMMANDLOG: the last commands that took longer than they should, were sent much or answered much.
+//! SLOWLOG and COMMANDLOG: recent commands that were slow or had a large request or reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,30 +8,31 @@ use cairn_protocol::command::{CommandId, Flags, Spec, secrets};
 use cairn_protocol::resp::Argv;
 use parking_lot::Mutex;
 
-/// Arguments kept of one entry, and bytes of each, as in Redis.
+/// Maximum arguments per entry and bytes per argument, as in Redis.
 const MAX_ARGS: usize = 32;
 const MAX_ARG_BYTES: usize = 128;
 /// Entries in each log of a tenant.
 const TENANT_ENTRIES_MAX: usize = 16;
 
-/// What probes and monitoring ask every few seconds: on a busy machine it would push out all that clients do.
+/// Commands that probes and monitoring send every few seconds. On a busy machine they would crowd
+/// out the clients' entries.
 const ASKED_BY_PROBES: [CommandId; 2] = [CommandId::DbSize, CommandId::Info];
 
-/// Whether a command is kept when it is slow or large.
+/// Whether a command is eligible for these logs.
 pub fn is_kept(spec: &Spec) -> bool {
     !spec.flags.contains(Flags::SKIP_SLOWLOG) && !ASKED_BY_PROBES.contains(&spec.id)
 }
 
-/// A command that was kept.
+/// A logged command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Rising, never used twice while the process runs.
+    /// Increasing, and unique within the process.
     pub id: u64,
     /// Unix time in seconds.
     pub at_seconds: u64,
-    /// Microseconds it took, or bytes of it or its reply: what its log is about.
+    /// Duration in microseconds, or request or reply size in bytes, depending on the log.
     pub amount: u64,
-    /// Its arguments, cut.
+    /// The arguments, truncated.
     pub args: Vec<Vec<u8>>,
     /// The client's address.
     pub address: String,
@@ -51,12 +52,12 @@ pub struct CommandLog {
 pub struct AllCommandLogs(Mutex<BTreeMap<Option<u64>, Arc<CommandLogs>>>);
 
 impl AllCommandLogs {
-    /// Those of a tenant, or of the node.
+    /// Returns the logs of a tenant, or of the node.
     pub fn of(&self, tenant: Option<u64>) -> Arc<CommandLogs> {
         Arc::clone(self.0.lock().entry(tenant).or_default())
     }
 
-    /// Keeps an entry in a log of the node, and in the same of its client's tenant.
+    /// Adds an entry to the node's log and to the tenant's corresponding log.
     pub fn push(
         &self,
         log: fn(&CommandLogs) -> &CommandLog,
@@ -70,7 +71,7 @@ impl AllCommandLogs {
         log(&self.of(None)).push(entry, max_len);
     }
 
-    /// Forgets those of a tenant that was deleted.
+    /// Drops a deleted tenant's logs.
     pub fn remove(&self, tenant: u64) {
         self.0.lock().remove(&Some(tenant));
     }
@@ -79,7 +80,7 @@ impl AllCommandLogs {
 /// One log of each kind.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
-    /// Commands that took long.
+    /// Slow commands.
     pub slow: CommandLog,
     /// Commands with large requests.
     pub large_requests: CommandLog,
@@ -100,7 +101,7 @@ impl CommandLogs {
 }
 
 impl CommandLog {
-    /// Keeps an entry, and at most `max_len` in all. Its `id` is set here.
+    /// Adds an entry, assigns its `id`, and trims the log to `max_len`.
     pub fn push(&self, mut entry: Entry, max_len: usize) {
         entry.id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut entries = self.entries.lock();
@@ -113,7 +114,7 @@ impl CommandLog {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
-    /// How many there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.entries.lock().len()
     }
@@ -123,20 +124,20 @@ impl CommandLog {
         self.len() == 0
     }
 
-    /// Forgets all.
+    /// Clears the log.
     pub fn reset(&self) {
         self.entries.lock().clear();
     }
 }
 
-/// Bytes that a request has as clients send it.
+/// Returns a request's size in RESP encoding.
 pub fn request_bytes(argv: Argv<'_>) -> u64 {
-    // A line says how many there are, or how long one is: `*3`, `$5`.
+    // The size of a header line such as `*3` or `$5`.
     let line = |number: usize| 4 + u64::from(number.max(1).ilog10());
     line(argv.len()) + argv.iter().map(|arg| line(arg.len()) + arg.len() as u64 + 2).sum::<u64>()
 }
 
-/// Arguments as these logs keep them: some, cut, with a word on what is missing, and no secrets.
+/// Truncates arguments for logging, noting what was omitted, and redacts secrets.
 pub fn cut_args(spec: &'static Spec, argv: Argv<'_>) -> Vec<Vec<u8>> {
     let kept = if argv.len() > MAX_ARGS { MAX_ARGS - 1 } else { argv.len() };
     let mut args: Vec<Vec<u8>> = secrets::shown(spec, argv).take(kept).map(cut_arg).collect();

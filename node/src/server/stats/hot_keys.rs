@@ -1,4 +1,4 @@
-//! HOTKEYS: which keys take the most time and the most bytes, while somebody wants to know.
+//! HOTKEYS: on-demand tracking of the top keys by CPU time and network bytes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,15 +14,15 @@ use crate::ops::{clock, host};
 /// The options of HOTKEYS START.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// Keys by the time that they take.
+    /// Rank keys by execution time.
     pub by_time: bool,
-    /// Keys by the bytes of their requests and replies.
+    /// Rank keys by request and reply bytes.
     pub by_bytes: bool,
-    /// How many of them are told.
+    /// Number of keys to report.
     pub count: usize,
-    /// How long it goes on; None: until it is stopped.
+    /// The session's duration; `None` to run until stopped.
     pub longest: Option<Duration>,
-    /// One in so many commands is looked at.
+    /// Sample one in this many commands.
     pub sample: u64,
     /// Only keys of these slots; all if there are none.
     pub slots: BTreeSet<SlotId>,
@@ -44,27 +44,27 @@ impl Taken {
     }
 }
 
-/// The findings since a start.
+/// A tracking session and its results.
 #[derive(Debug)]
 pub struct Session {
-    /// The options that were asked for.
+    /// The session's options.
     pub wish: Wish,
     /// When it began, in Unix milliseconds.
     pub started_ms: u64,
     /// Commands that name keys.
     pub all: Taken,
-    /// Those of them on the slots that were asked for.
+    /// The subset on the selected slots.
     pub selected: Taken,
-    /// Those of these that were looked at.
+    /// The subset of those that was sampled.
     pub sampled: Taken,
     /// Bytes that were counted for keys.
     pub key_bytes: u64,
     by_time: TopKeys,
     by_bytes: TopKeys,
     started: Instant,
-    /// How long it went on, once it is over.
+    /// The final duration, once the session has ended.
     took: Option<Duration>,
-    /// Seconds that the process had worked when it began, in user mode and in the kernel.
+    /// The process's user and system CPU seconds at the start.
     worked: (f64, f64),
     seeds: Seeds,
 }
@@ -87,17 +87,17 @@ impl Session {
         }
     }
 
-    /// Whether it still goes on.
+    /// Whether the session is running.
     pub fn goes_on(&self) -> bool {
         self.took.is_none()
     }
 
-    /// How long it has gone on.
+    /// Returns the session's duration so far.
     pub fn lasted(&self) -> Duration {
         self.took.unwrap_or_else(|| self.started.elapsed())
     }
 
-    /// Milliseconds that the process has worked since it began, in user mode and in the kernel.
+    /// Returns the process's user and system CPU time since the session began.
     pub fn worked_ms(&self) -> [u64; 2] {
         let (user, kernel) = host::cpu_seconds();
         [user - self.worked.0, kernel - self.worked.1].map(|seconds| (seconds * 1000.0) as u64)
@@ -142,13 +142,13 @@ impl Session {
 /// The state of HOTKEYS.
 #[derive(Debug, Default)]
 pub struct HotKeys {
-    /// Whether commands are to be noted: looked at for each, so it costs nothing where nobody asks.
+    /// Whether a session is running. A separate flag keeps the per-command check cheap.
     is_on: AtomicBool,
     session: Mutex<Option<Session>>,
 }
 
 impl HotKeys {
-    /// Whether commands are to be noted.
+    /// Whether commands must be recorded.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
@@ -168,7 +168,7 @@ impl HotKeys {
         session
     }
 
-    /// Begins; false when it has already.
+    /// Starts a session. Returns false if one is running.
     pub fn start(&self, wish: Wish) -> bool {
         let mut session = self.session();
         if session.as_ref().is_some_and(Session::goes_on) {
@@ -179,7 +179,7 @@ impl HotKeys {
         true
     }
 
-    /// Ends it, and keeps what was found; false when nothing goes on.
+    /// Stops the session and keeps its results. Returns false if none is running.
     pub fn stop(&self) -> bool {
         let mut session = self.session();
         let Some(session) = session.as_mut().filter(|session| session.goes_on()) else {
@@ -190,7 +190,7 @@ impl HotKeys {
         true
     }
 
-    /// Forgets what was found; false while it goes on.
+    /// Discards the results. Returns false while a session is running.
     pub fn reset(&self) -> bool {
         let mut session = self.session();
         if session.as_ref().is_some_and(Session::goes_on) {
@@ -200,7 +200,7 @@ impl HotKeys {
         true
     }
 
-    /// Notes commands, each with its keys and what it took.
+    /// Records commands, each with its keys and cost.
     pub fn note<'a, K>(&self, commands: impl Iterator<Item = (K, Taken)>)
     where
         K: ExactSizeIterator<Item = &'a [u8]>,

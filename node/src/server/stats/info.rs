@@ -1,7 +1,7 @@
-//! INFO: gathered once into [`Snapshot`], then rendered without looking at anything else.
+//! INFO: data is gathered once into a [`Snapshot`] and rendered from that alone.
 //!
-//! Fields that Redis has keep Redis's names and are only printed where they say something true of
-//! Cairn; what only Cairn has stands in the sections `Artifacts` and `Cairn`.
+//! Redis's fields keep their names, and are printed only where they are meaningful for Cairn.
+//! Cairn's own fields are in the sections `Artifacts` and `Cairn`.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -33,17 +33,17 @@ use crate::server::{Shared, rdb};
 use crate::shard::replica::{GroupMember, GroupStatus, Replica, Role, Unready};
 use crate::transport::{Class, LinkState, PeerStatus, RefusedCounts};
 
-/// Content from which on it is told how much of the pool it takes.
+/// Minimum data size for reporting fragmentation.
 const RATIO_FROM_BYTES: u64 = 1 << 20;
 
-/// Keys of a database.
+/// Key counts of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// All of them.
+    /// All keys.
     pub keys: u64,
-    /// Those with a deadline.
+    /// Keys with a TTL.
     pub expires: u64,
-    /// Milliseconds that these have left on average.
+    /// Their mean remaining TTL.
     pub mean_ttl_ms: u64,
 }
 
@@ -58,17 +58,17 @@ pub struct ShardHere {
     pub keys: u64,
     /// Their size.
     pub bytes: u64,
-    /// What they may come to.
+    /// The shard's memory limit.
     pub limit_bytes: u64,
     /// The replica has stopped.
     pub is_halted: bool,
-    /// Damaged blocks in its pool.
+    /// Corrupt blocks in its pool.
     pub damaged_blocks: u64,
     /// Entries that the slowest member lacks, where this node leads.
     pub lag_entries: u64,
 }
 
-/// Everything that INFO tells.
+/// The data that INFO reports.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs)] // Named as the fields they end up in.
 pub struct Snapshot {
@@ -85,7 +85,7 @@ pub struct Snapshot {
     pub sentinel_port: u16,
     pub zone: String,
     pub unixsocket: String,
-    /// It is told to a client of Redis Cluster.
+    /// The caller is a Redis Cluster client.
     pub is_direct: bool,
     pub tls_certificate_until: String,
     pub tls_certificate_days: Option<u64>,
@@ -99,13 +99,13 @@ pub struct Snapshot {
     /// The largest tenants. Only HTTP asks for them.
     pub tenants: Vec<Arc<Account>>,
     pub blocked_clients: u64,
-    /// Keys that clients wait for in the lines of this node's shards, and those where they read for groups.
+    /// Keys with blocked clients on this node's shards: all, and those with consumer group readers.
     pub blocking_keys: [usize; 2],
     pub watching_clients: u64,
     /// Clients of other nodes that watch keys here.
     pub watching_clients_of_peers: u64,
     pub watched_keys: u64,
-    /// Those of each database, and how many of them are being filled.
+    /// Per database: the number of indexes, and how many are being built.
     pub indexes: [[usize; 2]; Db::CLASSIC as usize],
     pub index_bytes: u64,
     /// Channels, patterns and shard channels that clients of this node subscribe to.
@@ -123,13 +123,13 @@ pub struct Snapshot {
     pub maxmemory: u64,
     pub maxmemory_policy: &'static str,
     pub keyspace: Vec<Keys>,
-    /// Where the data are spread over several: those of this node.
+    /// The local replicas, if the data is sharded.
     pub shards: Vec<ShardHere>,
-    /// Some keys have yet to go to their shard.
+    /// A key migration is in progress.
     pub is_moving: bool,
-    /// The shards of the cluster that are not well.
+    /// The cluster's unhealthy shards.
     pub troubles: Troubles,
-    /// This node votes in another shard than the first, and hears no leader there.
+    /// This node is a voter in a shard other than the first that has no reachable leader.
     pub misses_shard_leader: bool,
     pub totals: Totals,
     pub rates: Instantaneous,
@@ -141,7 +141,7 @@ pub struct Snapshot {
     pub epoch: u64,
     pub committed_epoch: u64,
     pub lazyfree: bool,
-    /// Trees that were cut off whole.
+    /// Trees detached for lazy freeing.
     pub dropped_trees: u64,
     pub cached_scripts: u64,
     pub applied_term: u64,
@@ -154,11 +154,11 @@ pub struct Snapshot {
     pub leaked_pieces: u64,
     pub snapshots: u64,
     pub snapshots_kept_bytes: u64,
-    /// The replies that are kept for commands which may come again.
+    /// Bytes of dedup records.
     pub receipts_bytes: u64,
     /// The databases from 16 on and the branches, in the replicas of this node.
     pub databases: TableSums,
-    /// In some shard, snapshots take the room that data could have.
+    /// In some shard, snapshots occupy space that data could use.
     pub filled_by_snapshots: bool,
     pub pool_used_bytes: u64,
     pub evacuating: bool,
@@ -168,7 +168,7 @@ pub struct Snapshot {
     /// Entries that a restart would replay, in all shards.
     pub uncommitted_entries: u64,
     pub commits: u64,
-    /// When the last one ended, or this node began.
+    /// The end of the last checkpoint, or else the node's start.
     pub committed_at_ms: u64,
     /// The state of the RDB file, if the node keeps one.
     pub rdb: Option<rdb::Status>,
@@ -184,27 +184,27 @@ pub struct Snapshot {
     pub recovered_epoch: u64,
     pub ready_us: u64,
     pub stopped: String,
-    /// An operation that was void, and why: the last one of the first shard that has any.
+    /// The last aborted operation and its cause, from the first shard that has one.
     pub last_voided: String,
     /// The scripts and long writes that other writes wait for.
     pub long_work: Vec<crate::shard::replica::LongWork>,
-    /// Why nobody should count on this node; None when it is ready.
+    /// Why the node is not ready; `None` if it is.
     pub unready: Option<Unready>,
-    /// The data lie in several shards.
+    /// The data is in several shards.
     pub is_sharded: bool,
-    /// The longest wait of a write that is not over.
+    /// The age of the oldest pending write.
     pub write_wait_ms: u64,
     pub role: Role,
-    /// It calls itself a master.
+    /// The node reports itself as a master.
     pub is_master: bool,
     pub raft: GroupStatus,
-    /// It is one of its group, as far as it knows.
+    /// The node is a member of its group, as far as it knows.
     pub is_member: bool,
-    /// It was one, and is none any more.
+    /// The node was removed from its group.
     pub is_taken_out: bool,
-    /// Its vote counts for good.
+    /// The node is a voter in the committed membership.
     pub is_voter: bool,
-    /// Who connects needs a password.
+    /// Clients must authenticate.
     pub asks_password: bool,
     pub members: Vec<GroupMember>,
     pub peers: Vec<PeerStatus>,
@@ -212,7 +212,8 @@ pub struct Snapshot {
     pub peer_certificate_days: Option<u64>,
 }
 
-/// Asks everyone, for a client that calls itself `names`.
+/// Collects the data from all subsystems. `names` identify the client, which affects the reported
+/// role.
 pub fn gather(shared: &Shared, names: &Names) -> Snapshot {
     let settings = shared.config.get();
     let (identity, raft) = (&shared.identity, shared.first_replica().status());
@@ -333,7 +334,7 @@ fn from_store(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     snapshot.receipts_bytes = store.receipts_bytes();
     snapshot.databases = store.view().totals();
     snapshot.filled_by_snapshots = store.is_filled_by_snapshots();
-    // A damaged catalogue is told by CAIRN.SNAPSHOT LIST; INFO has no place for an error.
+    // CAIRN.SNAPSHOT LIST reports a corrupt catalog; INFO has no way to.
     snapshot.snapshots = store.snapshots().map_or(0, |snapshots| snapshots.len() as u64);
     snapshot.pool_bytes = usage.extents_bytes;
     snapshot.pool_used_bytes = usage.used_bytes;
@@ -383,7 +384,7 @@ pub fn keyspace_at(shared: &Shared, home: Db) -> Vec<Keys> {
     shared.shards.here().iter().find_map(of_replica).unwrap_or_default()
 }
 
-/// What this node's replicas of other shards take, and the keys of all shards, wherever they lie.
+/// Adds the usage of the other local replicas, and the cluster-wide key counts.
 fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     for router in shared.shards.here().iter().skip(1) {
         let (replica, shard) = (router.replica(), router.replica().shard());
@@ -433,7 +434,8 @@ fn from_other_shards(shared: &Shared, databases: u64, snapshot: &mut Snapshot) {
     }
 }
 
-/// Takes in how the group of another shard than the first stands. Returns the entries that its slowest member lacks.
+/// Merges in the Raft state of a shard other than the first. Returns its slowest member's lag in
+/// entries.
 fn from_group(replica: &Replica, snapshot: &mut Snapshot) -> u64 {
     if let Some(why) = replica.stop_reason().filter(|_| snapshot.stopped.is_empty()) {
         snapshot.stopped = format!("shard {}: {why}", replica.shard());
@@ -496,7 +498,7 @@ pub(super) fn render_from<T>(all: &[Section<T>], snapshot: &T, sections: &[Strin
         if !lines.0.is_empty() {
             lines.0.push_str("\r\n");
         }
-        let _ = write!(lines.0, "# {name}\r\n"); // A String takes everything.
+        let _ = write!(lines.0, "# {name}\r\n"); // Infallible for a String.
         write(snapshot, &mut lines);
     }
     lines.0
@@ -518,7 +520,7 @@ pub(super) struct Lines(String);
 
 impl Lines {
     pub fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        let _ = write!(self.0, "{name}:{value}\r\n"); // A String takes everything.
+        let _ = write!(self.0, "{name}:{value}\r\n"); // Infallible for a String.
     }
 
     pub fn bytes(&mut self, name: &str, bytes: u64) {
@@ -598,7 +600,7 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
     lines.bytes("used_memory_peak", s.used_memory_peak);
     let percent = 100.0 * s.used_memory as f64 / s.used_memory_peak.max(1) as f64;
     lines.field("used_memory_peak_perc", format_args!("{percent:.2}%"));
-    // Indexes lie among the data, and are counted with them.
+    // Indexes are stored and counted with the data.
     lines.field("used_memory_overhead", 0);
     lines.field("used_memory_startup", 0);
     lines.field("number_of_cached_scripts", s.cached_scripts);
@@ -610,7 +612,7 @@ fn memory(s: &Snapshot, lines: &mut Lines) {
     lines.bytes("total_system_memory", s.system_memory);
     lines.bytes("maxmemory", s.maxmemory);
     lines.field("maxmemory_policy", s.maxmemory_policy);
-    // The pool's bytes against those of its content; of next to nothing it would say nothing.
+    // The ratio of pool usage to live data is meaningless for a nearly empty pool.
     if s.used_memory >= RATIO_FROM_BYTES {
         let ratio = s.pool_used_bytes as f64 / s.used_memory as f64;
         lines.field("mem_fragmentation_ratio", format_args!("{ratio:.2}"));
@@ -764,7 +766,7 @@ fn replication(s: &Snapshot, lines: &mut Lines) {
     lines.field("raft_term", s.raft.term.0);
     lines.field("raft_members", s.members.len());
     lines.field("raft_lease_ms", s.raft.lease_ms);
-    // One that was taken out hears of nothing any more.
+    // A removed member receives no more updates.
     lines.field("raft_member", u8::from(s.is_member));
     lines.field("raft_voter", u8::from(s.is_voter));
     lines.field("sharded", u8::from(s.is_sharded));
@@ -801,7 +803,7 @@ fn commandstats(s: &Snapshot, lines: &mut Lines) {
     }
 }
 
-/// The percentiles that `latency-tracking-info-percentiles` names, as if the calls of a bucket lay evenly in it.
+/// Writes the `latency-tracking-info-percentiles`, interpolated linearly within buckets.
 fn latencystats(s: &Snapshot, lines: &mut Lines) {
     for (spec, totals) in TABLE.iter().zip(&s.totals.commands).filter(|(_, of)| of.calls > 0) {
         let told = s.latency_percentiles.iter();
@@ -905,7 +907,7 @@ fn cairn(s: &Snapshot, lines: &mut Lines) {
     peers(s, lines);
 }
 
-/// Where clients speak TLS, and for how long they believe this node.
+/// Writes the TLS port and the certificate's expiry.
 fn tls(s: &Snapshot, lines: &mut Lines) {
     if s.tls_port > 0 {
         lines.field("tls_port", s.tls_port);
@@ -914,7 +916,7 @@ fn tls(s: &Snapshot, lines: &mut Lines) {
     }
 }
 
-/// What this node speaks to others, who they are, and what was turned away.
+/// Writes the wire protocol version, the peers and the rejected connections.
 fn peers(s: &Snapshot, lines: &mut Lines) {
     lines.field("wire_version", envelope::VERSION);
     lines.field("wire_features", format_args!("{:#x}", envelope::FEATURES));
@@ -935,15 +937,15 @@ fn peers(s: &Snapshot, lines: &mut Lines) {
     for (why, count) in refused {
         lines.field(&format!("peers_refused_{why}"), count);
     }
-    // Who was taken out may still be known to the transport.
+    // The transport may still know removed members.
     let is_member = |peer: &&PeerStatus| s.members.iter().any(|member| member.node == peer.node);
     for (at, peer) in s.peers.iter().filter(is_member).enumerate() {
         lines.field(&format!("peer{at}"), peer_text(peer));
     }
 }
 
-/// Words of any origin as clients can read them: those that find commas and equals signs in a value
-/// take it for fields, and fail over what is none.
+/// Sanitizes free text. Some clients parse commas and equals signs in a value as subfields, and
+/// fail on malformed ones.
 fn plain(text: &str) -> String {
     text.replace(['\r', '\n'], " ").replace(',', ";").replace('=', ":")
 }

@@ -1,4 +1,4 @@
-//! LATENCY: what took longer than `latency-monitor-threshold`, by kind, the last 160 samples of each.
+//! LATENCY: the last 160 samples above `latency-monitor-threshold` for each event type.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 
 use crate::ops::clock;
 
-/// Samples of a kind, as in Redis.
+/// Samples kept per event type, as in Redis.
 const SAMPLES: usize = 160;
 
-/// What may take long.
+/// A latency event type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     /// A command that is not O(1) or O(log n).
     Command,
     /// Any other command.
     FastCommand,
-    /// The wait of a client's writes until they are agreed on, durable and executed.
+    /// The time that a client's writes wait to be committed and durable.
     LogCommit,
 }
 
@@ -37,7 +37,7 @@ impl Event {
         Event::ALL.into_iter().find(|event| event.name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// What to look at when it takes long.
+    /// Returns troubleshooting advice for LATENCY DOCTOR.
     pub fn advice(self) -> &'static str {
         match self {
             Event::Command => {
@@ -55,7 +55,7 @@ impl Event {
     }
 }
 
-/// The longest of an event in one second.
+/// An event's maximum latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// Unix time.
@@ -90,7 +90,7 @@ impl Series {
     }
 }
 
-/// What took long lately.
+/// Recent latency spikes by event type.
 #[derive(Debug, Default)]
 pub struct LatencyMonitor(Mutex<BTreeMap<Event, Series>>);
 
@@ -113,17 +113,17 @@ impl LatencyMonitor {
         self.0.lock().iter().map(|(event, series)| (*event, series.clone())).collect()
     }
 
-    /// What is known of one.
+    /// Returns an event's samples.
     pub fn of(&self, event: Event) -> Option<Series> {
         self.0.lock().get(&event).cloned()
     }
 
-    /// Forgets an event; says whether there was anything to forget.
+    /// Clears an event and returns whether it had samples.
     pub fn reset(&self, event: Event) -> bool {
         self.0.lock().remove(&event).is_some()
     }
 
-    /// Forgets all; says how many events that were.
+    /// Clears all events and returns how many there were.
     pub fn reset_all(&self) -> usize {
         std::mem::take(&mut *self.0.lock()).len()
     }

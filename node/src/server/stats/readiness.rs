@@ -15,44 +15,44 @@ use crate::server::Shared;
 use crate::shard::batch::{Submission, error_code};
 use crate::shard::replica::Unready;
 
-/// How long a read through the leader may take, as `cairn health` has it.
+/// Timeout for the probe read through the leader, as in `cairn health`.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// A node whose writes have waited for so long is not ready. It is a little more than clients wait for a leader
-/// before they are refused.
+/// A node whose writes have stalled this long is not ready. Slightly longer than clients wait for a
+/// leader.
 pub const STALLED: Duration = Duration::from_secs(12);
-/// Between two looks at what waits.
+/// Interval between checks for stalls.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// For how long writes have been waiting, whatever holds them up.
+/// Tracks how long writes have been stalled, whatever the cause.
 #[derive(Debug, Default)]
 pub struct Waits(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// The replicas that had something to apply at the last look: the last entry that each has applied, and since
-    /// when it has stood there.
+    /// For each replica with pending work at the last check: its applied index, and since when that
+    /// is unchanged.
     standing: BTreeMap<ShardId, (LogIndex, Instant)>,
-    /// The longest wait of a client at that look, for a shard here or elsewhere.
+    /// The longest wait of a client for any shard at that check.
     of_clients: Duration,
 }
 
 impl Waits {
-    /// The longest wait that is not over.
+    /// Returns the longest ongoing stall.
     pub fn longest(&self, now: Instant) -> Duration {
         let waiting = self.0.lock();
         let of_replicas = waiting.standing.values().map(|(_, since)| now.duration_since(*since));
         of_replicas.fold(waiting.of_clients, Duration::max)
     }
 
-    /// The longest wait at one of the replicas whose shards `counts`.
+    /// Returns the longest stall among the replicas selected by `counts`.
     fn longest_at(&self, now: Instant, counts: impl Fn(ShardId) -> bool) -> Duration {
         let standing = self.0.lock().standing.clone();
         let counted = standing.into_iter().filter(|(shard, _)| counts(*shard));
         counted.map(|(_, (_, since))| now.duration_since(since)).max().unwrap_or_default()
     }
 
-    /// Takes note of the replicas that have something to apply, each with its last entry.
+    /// Records the replicas that have pending work, with their applied indexes.
     fn note(&self, busy: Vec<(ShardId, LogIndex)>, of_clients: Duration, now: Instant) {
         let mut waiting = self.0.lock();
         let standing = busy.into_iter().map(|(shard, applied)| {
@@ -64,7 +64,7 @@ impl Waits {
     }
 }
 
-/// Looks at what waits for as long as the node runs. It takes no lock that a stalled writer could hold.
+/// Checks for stalls forever. Takes no lock that a stalled writer could hold.
 pub async fn watch_waits(shared: &Shared) {
     loop {
         tokio::time::sleep(LOOK).await;
@@ -80,7 +80,8 @@ pub async fn watch_waits(shared: &Shared) {
     }
 }
 
-/// Why this node is not ready, as far as it knows by itself: because of a replica, or because writes wait.
+/// Returns why this node is not ready, from local state only: an unhealthy replica or stalled
+/// writes.
 pub fn unready(shared: &Shared) -> Option<Unready> {
     let waited = match shared.peers.is_some() && shared.shards.is_spread() {
         // Clients of all nodes wait for a shard that is unavailable or stalled.
@@ -91,12 +92,12 @@ pub fn unready(shared: &Shared) -> Option<Unready> {
     };
     let stalled =
         (waited >= STALLED).then(|| format!("writes have waited for {} s", waited.as_secs()));
-    // A reason that passes by itself must not hide one that does not.
+    // A transient reason must not hide a persistent one.
     let reasons = shared.keeper.unready().into_iter();
     reasons.chain(stalled.map(Unready::Other)).min_by_key(|why| *why == Unready::Behind)
 }
 
-/// Why this node cannot do what clients ask of one; None when it can. `stats` are the calling thread's.
+/// Returns why this node cannot serve clients; `None` if it can. `stats` are the calling thread's.
 pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
     if shared.stop.has_begun() {
         return Some("it is stopping".to_owned());
@@ -105,10 +106,11 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
         return Some(why.text().to_owned());
     }
     if shared.shards.is_spread() {
-        // The first shard has no keys to read, and its replica has just proved to be in step with a leader.
+        // The first shard has no keys to read, and its replica was just found to be in sync with a
+        // leader.
         return None;
     }
-    // A cheap read, which is only answered by who leads or reaches who does.
+    // A cheap read that succeeds only on the leader or through it.
     let spec = CommandId::DbSize.spec();
     let mut submission = Submission::new();
     let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);

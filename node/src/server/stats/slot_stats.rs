@@ -1,4 +1,4 @@
-//! CLUSTER SLOT-STATS: what the commands on each slot took, while `cluster-slot-stats-enabled` says so.
+//! CLUSTER SLOT-STATS: per-slot command costs, collected if `cluster-slot-stats-enabled` is set.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +23,7 @@ struct Counters {
     bytes_out: AtomicU64,
 }
 
-/// The use of every slot since the start or CONFIG RESETSTAT. It takes memory once something is counted.
+/// Usage of each slot since startup or CONFIG RESETSTAT. Allocated on first use.
 #[derive(Debug, Default)]
 pub struct SlotStats(OnceLock<Vec<Counters>>);
 
@@ -48,7 +48,7 @@ impl SlotStats {
         }
     }
 
-    /// Begins anew.
+    /// Zeroes all counters.
     pub fn reset(&self) {
         for Counters { nanos, bytes_in, bytes_out } in self.0.get().into_iter().flatten() {
             for counter in [nanos, bytes_in, bytes_out] {

@@ -30,7 +30,7 @@ pub fn replica_of(shared: &Shared, db: u64) -> Option<Arc<Replica>> {
     table.way(table.holder(Unit::of_family(db)))?.replica().cloned()
 }
 
-/// The bytes of those data; None without such a replica.
+/// Returns the size of a tenant's data; `None` without a local replica.
 pub fn bytes_here(shared: &Shared, db: u64) -> Option<u64> {
     let replica = replica_of(shared, db)?;
     let engine = replica.read_data();

@@ -1,30 +1,30 @@
-//! Which keys weigh the most, of any number of them, in bounded memory.
+//! A bounded-memory sketch of the heaviest keys (heavy hitters).
 //!
-//! While there is room every key has its own sum. When there is none, half of the keys go: those with the
-//! least. What they had is taken from the others' claims to stay, so that a key which comes later has the same
-//! chance. A key whose part of all is more than two in [`KEYS_MAX`] never goes. Source: Anderson and others, "A
-//! High-Performance Algorithm for Identifying Frequent Items in Data Streams", 2017.
+//! Each key has an exact sum until the table is full. Then the lighter half is evicted, and the
+//! median is subtracted from the survivors' scores, so that later keys have the same chance. A key
+//! with more than 2 / [`KEYS_MAX`] of the total weight is never evicted. Source: Anderson et al.,
+//! "A High-Performance Algorithm for Identifying Frequent Items in Data Streams", 2017.
 
 use std::collections::HashMap;
 
-/// Keys that are kept at most, and bytes of their names.
+/// Limits on the number of keys and the total size of their names.
 const KEYS_MAX: usize = 8192;
 const NAME_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct Weight {
-    /// All that was added since the key is kept.
+    /// The weight added since the key was inserted.
     sum: u64,
-    /// [`TopKeys::forgotten`] when it came.
+    /// [`TopKeys::forgotten`] at insertion.
     since: u64,
 }
 
-/// Keys with what they weigh.
+/// The heaviest keys and their weights.
 #[derive(Debug, Default)]
 pub struct TopKeys {
     weights: HashMap<Box<[u8]>, Weight>,
     name_bytes: usize,
-    /// The sum of the amounts that each halving took from the claims of the keys that stayed.
+    /// The total that evictions have subtracted from the survivors' scores.
     forgotten: u64,
 }
 
@@ -58,7 +58,7 @@ impl TopKeys {
         self.forgotten += least;
     }
 
-    /// The `count` heaviest, the heaviest first, each with what was added to it since it is kept.
+    /// Returns the `count` heaviest keys in descending order, each with its weight since insertion.
     pub fn heaviest(&self, count: usize) -> Vec<(&[u8], u64)> {
         let mut all: Vec<_> = self.weights.iter().map(|(key, of)| (&**key, of.sum)).collect();
         all.sort_unstable_by(|(a, x), (b, y)| y.cmp(x).then(a.cmp(b)));
@@ -89,7 +89,7 @@ mod tests {
             if round % 100 == 0 {
                 top.add(b"hot", 10);
             }
-            // It comes when there is no room any more.
+            // This key first appears when the table is already full.
             if round > 100_000 && round % 100 == 0 {
                 top.add(b"late", 10);
             }

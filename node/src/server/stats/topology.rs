@@ -1,8 +1,8 @@
-//! The cluster as clients of Redis Cluster see it: masters that have slots, and replicas of theirs.
+//! The cluster as Redis Cluster clients see it: masters with slots, and their replicas.
 //!
-//! Here a node may lead some shards and follow others. Redis knows no such node, and clients that read of
-//! one take it for the first thing they read. So whoever leads something is a master, and only who leads
-//! nothing is shown as a replica.
+//! A Cairn node may lead some shards and follow others. Redis has no such role, and clients keep
+//! whichever they read first. A node that leads any shard is therefore a master, and only one that
+//! leads none is a replica.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,52 +23,52 @@ use crate::shard::replica::GroupMember;
 pub struct Node {
     /// Forty hexadecimal digits, the same for as long as the node is in its cluster.
     pub id: String,
-    /// Which one it is to its peers.
+    /// The internal node id.
     pub node: NodeId,
     /// Where clients of Redis Cluster reach it.
     pub host: String,
-    /// The port there.
+    /// The direct port.
     pub port: u16,
-    /// The port of its peers.
+    /// The peer port.
     pub peer_port: u16,
     /// Its `--zone`, or nothing.
     pub zone: String,
-    /// Whether it has answered lately.
+    /// Whether it has responded recently.
     pub is_there: bool,
-    /// The master whose data it has, if it is none itself.
+    /// Its master, if it is a replica.
     pub master: Option<NodeId>,
 }
 
-/// Slots that follow each other and lie on the same nodes.
+/// A contiguous range of slots on the same nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slots {
-    /// The first.
+    /// The first slot.
     pub first: u16,
-    /// The last.
+    /// The last slot, inclusive.
     pub last: u16,
-    /// Who leads their shard.
+    /// The shard's leader.
     pub master: NodeId,
-    /// Who has them too and leads nothing.
+    /// The followers that lead no shard.
     pub replicas: Vec<NodeId>,
 }
 
-/// All of it, as far as this node knows.
+/// The topology as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
     /// This node.
     pub own: Option<NodeId>,
-    /// Those that clients can reach.
+    /// The nodes that clients can reach.
     pub nodes: Vec<Node>,
-    /// What is led by one of them.
+    /// The slot ranges led by those nodes.
     pub slots: Vec<Slots>,
-    /// Rises with what is agreed on: who leads, and where slots lie.
+    /// Increases with leader changes and slot map changes.
     pub epoch: u64,
     /// The last entry of the first shard's log that was applied here.
     pub applied: u64,
 }
 
 impl Topology {
-    /// As it is now, for a client that has reached this node.
+    /// Returns the current topology as presented to `client`.
     pub fn of(shared: &Shared, client: &Client) -> Topology {
         let (shards, first) = (&shared.shards, shared.first_replica());
         let table = shards.is_spread().then(|| shards.table());
@@ -119,7 +119,7 @@ impl Topology {
                     if let Some(master) = table.way(shard).and_then(leader) {
                         let replicas = match table.map.shards.get(&shard) {
                             Some(placed) => placed.nodes.clone(),
-                            // All nodes have the first one.
+                            // Every node has the first shard.
                             None => members.clone(),
                         };
                         slots.push(Slots { first: slot, last: slot, master, replicas });
@@ -132,7 +132,7 @@ impl Topology {
         Topology { applied: first.applied().0, ..seen }
     }
 
-    /// Says who is a replica, and of whom.
+    /// Builds the topology, assigning each replica to a master.
     fn new(own: Option<NodeId>, nodes: Vec<Node>, slots: Vec<Slots>, epoch: u64) -> Topology {
         let mut topology = Topology { own, nodes, slots, epoch, applied: 0 };
         let masters: BTreeSet<NodeId> = topology.slots.iter().map(|slots| slots.master).collect();
@@ -152,17 +152,17 @@ impl Topology {
         self.nodes.iter().find(|known| known.node == node)
     }
 
-    /// A node by what Redis calls its id.
+    /// Finds a node by its Redis Cluster id.
     pub fn by_id(&self, id: &[u8]) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id.as_bytes().eq_ignore_ascii_case(id))
     }
 
-    /// What a master has.
+    /// Returns a master's slot ranges.
     pub fn slots_of(&self, master: NodeId) -> impl Iterator<Item = &Slots> {
         self.slots.iter().filter(move |slots| slots.master == master)
     }
 
-    /// Those that have slots.
+    /// Returns the nodes that have slots.
     pub fn masters(&self) -> Vec<&Node> {
         let is_master = |node: &&Node| self.slots_of(node.node).next().is_some();
         self.nodes.iter().filter(is_master).collect()
@@ -173,12 +173,12 @@ impl Topology {
         self.nodes.iter().filter(move |node| node.master == Some(master))
     }
 
-    /// How many slots somebody leads.
+    /// Returns the number of slots that have a leader.
     pub fn served(&self) -> u32 {
         self.slots.iter().map(|slots| u32::from(slots.last - slots.first) + 1).sum()
     }
 
-    /// Whether that is all of them.
+    /// Whether all slots have a leader.
     pub fn is_whole(&self) -> bool {
         self.served() == u32::from(SLOTS)
     }
@@ -188,14 +188,14 @@ fn is_in(nodes: &[Node], node: NodeId) -> bool {
     nodes.iter().any(|known| known.node == node)
 }
 
-/// Where clients of Redis Cluster reach a node; None where nobody has said so, as a node of an older build,
-/// which does not speak it. `own` is where a client has reached this one.
+/// Returns a node's direct address; `None` if it has announced none, like an older build. `own` is
+/// the local address that the client connected to.
 pub fn address_of(shared: &Shared, node: NodeId, own: IpAddr) -> Option<(String, u16)> {
     let (host, port) = shared.keeper.direct_address(node)?;
     Some((if host.is_empty() { own.to_canonical().to_string() } else { host }, port))
 }
 
-/// What Redis calls a node's id.
+/// Returns a node's Redis Cluster id.
 pub fn id_of(shared: &Shared, node: NodeId) -> String {
     match &shared.peers {
         Some(_) => format!("{:016x}{:.24}", node.0, shared.identity.replication_id),

@@ -1,5 +1,5 @@
-//! What is looked at every second: connections that idle or take nothing, keys that clients keep beyond the limit,
-//! and what was done meanwhile.
+//! Maintenance that runs every second: idle and stalled connections, the tracking table limit, and
+//! metric samples.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -13,10 +13,10 @@ use crate::server::stats::tenant_info;
 
 /// A lower `maxmemory-clients` would close the connection that wants to raise it.
 const CLIENTS_BYTES_MIN: u64 = 128 << 10;
-/// Accounts of idle tenants that are looked at each second.
+/// Idle tenant accounts checked per second.
 const ACCOUNTS_AT_ONCE: usize = 200;
 
-/// Why a connection is closed from outside.
+/// Whether and why to close a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Keep,
@@ -27,7 +27,7 @@ enum Verdict {
 /// Closes connections that were idle past `timeout`, or whose replies have waited too long.
 pub fn sweep(shared: &Shared, stats: &Stats, now: Instant) {
     shared.history.note(&shared.metrics, now);
-    // A replica that is busy is left to the next look: this thread hears signals too.
+    // Skip busy replicas: this thread also handles signals and must not block.
     let here = shared.shards.here();
     let idle =
         here.iter().map(|shard| shard.replica()).filter(|replica| !replica.is_engine_taken());

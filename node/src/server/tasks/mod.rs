@@ -1,4 +1,4 @@
-//! The server's own tasks: listeners, io threads, and the work of every second.
+//! The server's background tasks: listeners, I/O threads and periodic maintenance.
 
 pub mod cron;
 pub mod derived_port;

@@ -1,4 +1,5 @@
-//! The commands that write and read artifacts. [`crate::artifacts`] says how keys and files stay together.
+//! Commands that write and read artifacts. See [`crate::artifacts`] for how keys and files are kept
+//! consistent.
 
 use std::ffi::OsStr;
 use std::os::fd::AsFd;
@@ -22,9 +23,10 @@ use crate::server::connection::thread::Scratch;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::Batch;
 
-/// The most bytes of one CAIRN.READ.
+/// Maximum reply size of CAIRN.READ.
 const READ_BYTES_MAX: u64 = 64 << 20;
-/// A stage is swept after a long transfer, and the next attempt finds the files there.
+/// The stage may be garbage-collected during a long transfer; a retry finds the files already
+/// replicated.
 const SEAL_ATTEMPTS: usize = 3;
 
 const NO_DRAFT: &str = "ERR this connection has no draft for that key: CAIRN.CREATE begins one";
@@ -85,7 +87,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Counts a tenant's draft beside its data. A tenant that evicts gets room when it seals.
+    /// Charges a draft against the tenant's memory quota. With an eviction policy, existing data
+    /// does not count, since sealing evicts as needed.
     async fn hold_draft(&self, len_bytes: u64) -> Result<Option<HeldDraft>, WireError> {
         let limited = self.session.user.tenant().filter(|tenant| tenant.memory_bytes > 0);
         let Some((account, tenant)) = self.session.account().zip(limited) else { return Ok(None) };
@@ -131,7 +134,7 @@ impl Connection {
         let (path, taking) = (PathBuf::from(OsStr::from_bytes(&argv[2])), Arc::clone(&shelf));
         let (artifact, source) = aside(move || Draft::adopt(&taking, &path)).await?;
         let set = self.set_artifact(key, artifact, step).await;
-        // If nobody knows what became of it, the file stays read-only under both names.
+        // If the outcome is unknown, the file stays read-only under both names.
         let is_set = match set {
             Err(Refusal::Gone) => return Err(Refusal::Gone),
             _ => matches!(set, Ok(true)),
@@ -155,7 +158,8 @@ impl Connection {
         }
     }
 
-    /// Gives a key an artifact of this node's shelf, by the step `last`; false if the key was to be new and is not.
+    /// Replicates a local artifact and assigns it to `key` with the step `last`. Returns false if
+    /// NX finds an existing key.
     async fn set_artifact(
         &mut self,
         key: &[u8],
@@ -163,7 +167,7 @@ impl Connection {
         last: ArtifactStep,
     ) -> Result<bool, Refusal> {
         let (artifacts, db) = (Arc::clone(&self.thread.shared.artifacts), Db(self.session.db));
-        // The file would go while this waits for a leader.
+        // Protect the file from garbage collection while waiting for a leader.
         let shelf = Arc::clone(&artifacts.shelf);
         let _keeper = aside(move || Ok(shelf.keeper(artifact.id))).await?;
         let spec = CommandId::InternalArtifact.spec();
@@ -177,7 +181,7 @@ impl Connection {
             self.ask_about(key, push(ArtifactStep::Stage)).await?;
             let (way, shards) = (self.current(), &self.thread.shared.shards);
             match self.socket.attend(artifacts.replicate(artifact, &way)).await? {
-                // The shard was given up meanwhile, and another has the key.
+                // The shard was removed meanwhile, and another one owns the key.
                 Err(why) if shards.is_spread() && shards.table().way(way.shard()).is_none() => {
                     lost = why;
                     continue;
@@ -194,7 +198,7 @@ impl Connection {
         Err(lost.into())
     }
 
-    /// The artifact at a key, by all that was acknowledged.
+    /// Returns the artifact at a key, reflecting all acknowledged writes.
     pub(super) async fn artifact_at(&mut self, key: &[u8]) -> Result<Option<Artifact>, Refusal> {
         let reply = self.read_whole(CommandId::InternalArtifactOf, key).await?;
         Ok(reply.as_bytes().and_then(Artifact::decode))

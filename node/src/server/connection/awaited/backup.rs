@@ -1,4 +1,4 @@
-//! CAIRN.BACKUP: the data of one moment, handed out a piece at a time as their taker asks for them.
+//! CAIRN.BACKUP: a point-in-time backup that the client pulls chunk by chunk.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use crate::server::commands::session::{TakenBackup, TakenPools};
 use crate::server::connection::Connection;
 use crate::shard::backup::Holds;
 
-/// After each piece the node rests for so many times as long as that took, while it has clients to
-/// serve: what is left of the processor's time is theirs.
+/// While the node is busy, sleep this multiple of each chunk's duration, to leave CPU time for
+/// clients.
 const RESTS: u32 = 8;
-/// From so many commands a second on it has.
+/// Commands per second from which the node counts as busy.
 const BUSY_OPS: u64 = 1000;
 
 impl Connection {
-    /// Begins a backup, or answers the next bytes of the one that this connection takes.
+    /// Starts a backup, or returns the next chunk of this connection's backup.
     pub(super) async fn back_up(&mut self, step: BackupStep, out: &mut Vec<u8>) {
         let answered = match step {
             BackupStep::Begin => self.begin_backup(out).await,
             BackupStep::Next => self.next_of_backup(out).await,
         };
         if let Err(why) = answered {
-            // It cannot be gone on with, and holds room.
+            // The backup cannot continue, so release the space that it pins.
             self.session.backup = None;
             Writer::new(out, self.session.proto).error_text(&format!("ERR {why}"));
         }
@@ -43,7 +43,7 @@ impl Connection {
             let upto = router.find_acknowledged().await?;
             let one =
                 router.replica().begin_backup(entropy::random_16(), Holds::Upto(upto)).await?;
-            // They may have been spread meanwhile, and some keys be elsewhere.
+            // The data may have been sharded meanwhile, leaving this backup incomplete.
             backup = Some(one).filter(|one| !one.is_spread()).map(TakenPools::One);
         }
         let backup = match backup {
@@ -51,7 +51,7 @@ impl Connection {
             None => TakenPools::Spread(Box::new(keeper.begin_backup().await?)),
         };
         let (about, pieces, holders) = match &backup {
-            // With what stands before the chunks, and behind them.
+            // Plus the header and the trailer.
             TakenPools::One(backup) => (backup.about(), backup.about().chunks + 2, Vec::new()),
             TakenPools::Spread(backup) => (backup.about(), backup.pieces(), backup.holders()),
         };
@@ -104,7 +104,7 @@ impl Connection {
     }
 }
 
-/// The next bytes of a backup's pools; None once all have been taken.
+/// Returns the next chunk of a backup's pools; `None` at the end.
 async fn next_of_pools(shared: &Shared, pools: &mut TakenPools) -> Result<Option<Vec<u8>>, String> {
     let rests = if shared.metrics.instantaneous().ops >= BUSY_OPS { RESTS } else { 0 };
     match pools {

@@ -24,12 +24,12 @@ use crate::shard::replica::Replica;
 const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
                          that INFO server has as unixsocket";
 
-/// The result of a look at this node's replica.
+/// The result of a lookup in the local replica.
 enum Look {
     Found(Arc<MappedValue>),
     Artifact(Artifact),
     Missing,
-    /// The leader has to say what the key holds.
+    /// Inconclusive: the leader must be asked.
     Unknown,
 }
 
@@ -86,7 +86,7 @@ impl Connection {
         Ok(Some((opened??, artifact.len_bytes)))
     }
 
-    /// Finds the value in this node's replica, once that has all that was acknowledged.
+    /// Looks up the value in the local replica, once that has all acknowledged writes.
     async fn look_here(&self, router: &Router, key: &[u8]) -> Result<Look, Refusal> {
         let replica = router.replica();
         let right = Right::of(replica, &self.session);
@@ -123,7 +123,8 @@ impl Connection {
         self.copy_here(replica, (pool, now_ms), key, still_holds).await
     }
 
-    /// Copies the value out of a pinned root. The pin also makes its id last: any later change writes new blocks.
+    /// Copies the value from a pinned root. The pin also keeps its id valid, since any later change
+    /// writes new blocks.
     async fn copy_here(
         &self,
         replica: &Replica,
@@ -170,7 +171,8 @@ impl Connection {
     }
 }
 
-/// The string or artifact at a key, with its value's id. An error stands for any other type, and for damage.
+/// Returns the string or artifact at a key, with its value id. Fails on any other type and on
+/// corruption.
 fn find<'v>(
     view: &View<'v>,
     db: Db,
@@ -185,7 +187,7 @@ fn find<'v>(
     }
 }
 
-/// Has a thread of its own copy the value.
+/// Copies the value on a blocking thread.
 async fn fill_aside(
     value: Arc<MappedValue>,
     fill: impl FnOnce(&MappedValue) + Send + 'static,

@@ -1,8 +1,8 @@
-//! MIGRATE: keys that go to another server, and are deleted here once they have arrived.
+//! MIGRATE: sends keys to another server and then deletes them locally.
 //!
-//! Only this connection waits for the other server: what its keys hold is read on a pinned root, and deleting
-//! them is a write like any other. They are watched from before they are read, and deleted only if nobody has
-//! changed them since; else they are sent once more.
+//! Only this connection waits for the target: values are read on a pinned root, and the delete is
+//! an ordinary write. The keys are watched before they are read and deleted only if unchanged;
+//! otherwise they are sent again.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -23,19 +23,19 @@ use crate::server::connection::thread::Scratch;
 use crate::server::connection::transaction::Executed;
 use crate::server::connection::{Connection, Gone};
 
-/// Keys that are sent together, and the bytes of their values at which no more are added.
+/// Limits on the keys and value bytes per batch.
 const KEYS_AT_ONCE: usize = 64;
 const BYTES_AT_ONCE: usize = 4 << 20;
-/// Bytes that the other server takes at once.
+/// Bytes per write to the target.
 const PIECE_BYTES: usize = 64 << 10;
-/// How often keys are sent that somebody changes meanwhile.
+/// Maximum attempts for keys that are modified concurrently.
 const TRIES: u32 = 10;
 
 /// A key as it is sent.
 struct Sent<'a> {
     key: &'a [u8],
     payload: Vec<u8>,
-    /// Milliseconds that it has left; 0: it stays.
+    /// Remaining TTL; 0 for none.
     ttl_ms: u64,
 }
 
@@ -46,7 +46,7 @@ impl Connection {
         scratch: &mut Scratch,
         migration: &Migration,
     ) -> Result<(), Gone> {
-        // A write must not go by old data.
+        // A write must not be based on stale reads.
         let readonly = std::mem::take(&mut self.session.readonly);
         let moved = self.move_keys(scratch, migration).await;
         self.session.readonly = readonly;
@@ -63,7 +63,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Moves all keys that are there; whether any was.
+    /// Migrates the keys that exist. Returns whether there were any.
     async fn move_keys(
         &mut self,
         scratch: &mut Scratch,
@@ -126,7 +126,8 @@ impl Connection {
         }
     }
 
-    /// The first keys, as far as one shard deletes them together. The data may have been spread since the command began.
+    /// Returns the leading keys that one shard can delete together. The data may have been sharded
+    /// since the command began.
     fn next_group<'k>(&self, keys: &'k [Vec<u8>]) -> &'k [Vec<u8>] {
         let is_spread = self.thread.shared.shards.is_spread();
         let unit = |key: &[u8]| is_spread.then(|| Unit::of(self.session.db, key));
@@ -146,7 +147,8 @@ impl Connection {
         }
     }
 
-    /// Reads what keys hold, until that is much: how many of them it has looked at, and those that are there.
+    /// Dumps keys up to the batch's byte limit. Returns the number examined and the dumps of those
+    /// that exist.
     async fn read_keys<'k>(
         &mut self,
         keys: &'k [Vec<u8>],
@@ -173,7 +175,7 @@ impl Connection {
         Ok((taken, sent))
     }
 
-    /// Deletes keys unless somebody has changed one since they were watched; whether it did.
+    /// Deletes the keys unless one changed since the WATCH. Returns whether it did.
     async fn delete_unchanged(
         &mut self,
         scratch: &mut Scratch,
@@ -188,7 +190,7 @@ impl Connection {
         let executed = self.exec_writes(scratch, &queue, watching.as_ref()).await;
         match executed {
             Executed::Done(_) => Ok(true),
-            // What another shard has by now may change there.
+            // Keys that moved to another shard may have changed there.
             Executed::Broken | Executed::Elsewhere => Ok(false),
             Executed::Refused(reply) => {
                 let text = String::from_utf8_lossy(&reply).trim_end().to_owned();
@@ -204,7 +206,7 @@ struct Target {
     patience: Duration,
     decoder: ValueDecoder,
     received: Vec<u8>,
-    /// What is sent before the first key, and how many replies come of it.
+    /// The AUTH and SELECT requests that precede the first key, and their count.
     greeting: (Vec<u8>, usize),
 }
 
@@ -230,7 +232,7 @@ impl Target {
         Ok(Target { stream, patience, decoder, received, greeting: (bytes, count) })
     }
 
-    /// Has it restore keys; the error that it answers to each, if it does.
+    /// Sends RESTORE for each key and returns each one's error, if any.
     async fn restore(
         &mut self,
         keys: &[Sent<'_>],
@@ -243,7 +245,7 @@ impl Target {
             words.extend(replaces(key).then_some(&b"REPLACE"[..]));
             push_request(&mut requests, words.into_iter());
         }
-        // Each piece may take so long, however many there are.
+        // The timeout applies per chunk.
         for piece in requests.chunks(PIECE_BYTES) {
             let written = timeout(self.patience, self.stream.write_all(piece)).await;
             if !matches!(written, Ok(Ok(()))) {

@@ -1,5 +1,5 @@
-//! Commands that the server answers once all before them are answered, and what they change beyond their
-//! connection.
+//! Server commands that run after all earlier requests have finished, and their asynchronous
+//! follow-up actions.
 
 mod artifacts;
 mod backup;
@@ -43,7 +43,7 @@ const NOBODY_TOOK_OVER: &str =
     "nobody took over: the others are away, or not in step yet (see CAIRN.RAFT STATUS)";
 
 impl Connection {
-    /// Runs any other command of the server's, after all before it were answered.
+    /// Runs a server command that cannot run inline. All earlier requests must have finished.
     pub(super) async fn run_server_command(
         &mut self,
         scratch: &mut Scratch,
@@ -56,7 +56,7 @@ impl Connection {
         let mut from = scratch.out.len();
         let argv = requests.argv(at);
         self.last_command = spec.id;
-        // As it is before this command, for CLIENT LIST.
+        // Publish the state from before this command, for CLIENT LIST.
         self.note_activity(start);
         if self.asks_for_slots(spec) {
             self.await_leaders().await;
@@ -123,7 +123,7 @@ impl Connection {
                 self.answer_status(scratch, handed.then_some("OK").ok_or(NOBODY_TOOK_OVER))
             }
             After::Populate(population) => {
-                // It may take for ever, and ends when its client is killed.
+                // This can take very long, so let a kill interrupt it.
                 let populated = self.populate(&mut scratch.submission, &population);
                 let said = self.socket.attend(populated).await??;
                 scratch.out.extend_from_slice(&for_client(said));
@@ -156,7 +156,7 @@ impl Connection {
             self.await_feeds(&mut scratch.out, from, spec.id).await;
         }
         note_failure(&thread, spec, &scratch.out[from..]);
-        // As it is now: CLIENT REPLY ON is answered though it was off before.
+        // Use the updated reply mode, so that CLIENT REPLY ON gets a reply.
         if self.session.is_silent() && !commands::answers_by_message(spec.id) {
             scratch.out.truncate(from);
         }
@@ -199,8 +199,8 @@ impl Connection {
         Ok(format!("{digest:040x}"))
     }
 
-    /// Waits until this node hears of all shards what its clients want to be told by now. Where that cannot be, a
-    /// client that would keep what it reads is refused: the reply that stands from `from` on becomes the error.
+    /// Waits until this node has the change feeds that its clients need from all shards. If that is
+    /// impossible, CLIENT TRACKING fails: an error replaces the reply at `from`.
     async fn await_feeds(&mut self, out: &mut Vec<u8>, from: usize, command: CommandId) {
         let shared = Arc::clone(&self.thread.shared);
         notifications::follow_tenants(&shared);
@@ -218,8 +218,8 @@ impl Connection {
         }
     }
 
-    /// Proposes a change of what all replicas share; the reply that stands from `from` on becomes
-    /// the error, if there is one.
+    /// Proposes a change of replicated settings. On failure, the error replaces the reply at
+    /// `from`.
     pub(super) async fn change(
         &self,
         scratch: &mut Scratch,
@@ -237,7 +237,7 @@ impl Connection {
             for other in
                 self.thread.shared.shards.table().ways().filter(|it| it.shard() != ShardId::FIRST)
             {
-                // They are the same in all shards.
+                // All shards have the same limits.
                 let fill = |batch: &mut Batch| {
                     batch.push_encoded(spec, |out| encode_limits(out, &changes.limits));
                 };
@@ -258,8 +258,8 @@ impl Connection {
         }
     }
 
-    /// Has the cluster agree on a change of its users, and waits until this node knows of it; the reply that
-    /// stands from `from` on becomes the error, if there is one.
+    /// Commits a change of the users and waits until this node enforces it. On failure, the error
+    /// replaces the reply at `from`.
     async fn change_users(&self, scratch: &mut Scratch, from: usize, change: &UserChange) {
         let before = self.thread.shared.acl.changes();
         let mut way = self.way_to_first(&mut scratch.submission);
@@ -276,14 +276,14 @@ impl Connection {
     }
 }
 
-/// Whether clients may want to be told of something else behind a command than before.
+/// Whether a command can change which notifications clients need.
 fn is_wish(command: CommandId) -> bool {
     use CommandId as Id;
     let subscribes = matches!(command, Id::Subscribe | Id::PSubscribe | Id::SSubscribe);
     subscribes || matches!(command, Id::ClientTracking | Id::ConfigSet)
 }
 
-/// Takes the replies of a batch of the node's own: if they are an error, that is the answer.
+/// Takes an internal batch's replies. The first error among them replaces the reply at `from`.
 fn replace_by_error(way: &ShardClient<'_>, out: &mut Vec<u8>, from: usize) {
     let mut reply = Vec::new();
     way.batch().take_replies(&mut reply);
@@ -293,12 +293,12 @@ fn replace_by_error(way: &ShardClient<'_>, out: &mut Vec<u8>, from: usize) {
     }
 }
 
-/// The first error among replies that are a line each: it tells why.
+/// Returns the first error among single-line replies.
 pub(super) fn first_error(replies: &[u8]) -> Option<&[u8]> {
     replies.split_inclusive(|byte| *byte == b'\n').find(|line| error_code(line).is_some())
 }
 
-/// That of the only shard, or one number for those of all.
+/// Combines the shards' digests. A single shard's is returned unchanged.
 fn digest_of(pinned: &[PinnedRoot]) -> Result<u64, StoreError> {
     let digests = pinned.iter().map(PinnedRoot::digest).collect::<Result<Vec<u64>, _>>()?;
     Ok(digests.into_iter().reduce(|all, next| all.rotate_left(1) ^ next).unwrap_or_default())

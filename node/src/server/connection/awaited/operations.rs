@@ -10,7 +10,8 @@ use crate::routing::several::Outcome;
 use crate::server::connection::Connection;
 
 impl Connection {
-    /// Has the coordinator run a command. None if it is no operation on all shards.
+    /// Runs a command through the coordinator. Returns `None` if it is not a cluster-wide
+    /// operation.
     pub(in crate::server::connection) async fn run_operation(
         &self,
         spec: &'static Spec,
@@ -18,7 +19,7 @@ impl Connection {
     ) -> Option<Outcome> {
         let keeper = &self.thread.shared.keeper;
         let action = match spec.id {
-            // Beside an older build each shard is flushed by itself.
+            // With an older build in the cluster, each shard is flushed separately.
             CommandId::FlushAll | CommandId::FlushDb if keeper.has_fences() => flush(spec, argv),
             CommandId::SnapshotCreate => name(argv).map(Action::Create),
             CommandId::SnapshotDrop => name(argv).map(Action::Drop),
@@ -59,7 +60,7 @@ fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
             "ERR names that begin like this one are those of backups: choose another",
         ));
     }
-    // A shard without snapshots objects to nothing but the name.
+    // With no existing snapshots, this validates only the name.
     cairn_engine::check_create(name, &[])?;
     Ok(name.to_vec())
 }

@@ -1,4 +1,4 @@
-//! DEBUG POPULATE: very many keys at once, for whoever wants to see how a server does with them.
+//! DEBUG POPULATE: bulk-creates keys for testing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::server::commands::Population;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::{Batch, Submission};
 
-/// Keys of one entry of the log, and the bytes of their values at which no more are added.
+/// Limits on the keys and value bytes per log entry.
 const KEYS_AT_ONCE: u64 = 1000;
 const BYTES_AT_ONCE: usize = 512 << 10;
 
 impl Connection {
-    /// Writes the keys that are not there yet; the reply.
+    /// Creates the keys that do not exist yet, and returns the reply.
     pub(super) async fn populate(
         &self,
         submission: &mut Arc<Submission>,
@@ -51,14 +51,14 @@ impl Connection {
         Ok(self.written(|w| w.ok()))
     }
 
-    /// Appends what writes a key unless it is there; the length of its value.
+    /// Appends a SET NX and returns the value's length.
     fn add(&self, batch: &mut Batch, (key, value): &(Vec<u8>, Vec<u8>)) -> usize {
         let words = [b"SET", &key[..], value, b"NX"];
         batch.push_write(CommandId::Set.spec(), self.session.db, Argv::from(&words[..]), false);
         value.len()
     }
 
-    /// The same where the data are spread: each shard gets its keys.
+    /// Populates a sharded data set, routing each key to its shard.
     async fn populate_shards(&self, population: &Population) -> Result<Vec<u8>, Gone> {
         let (mut next, mut bytes, mut due) = (0, 0, Vec::new());
         while next < population.count {
@@ -79,7 +79,7 @@ impl Connection {
         Ok(self.written(|w| w.ok()))
     }
 
-    /// Writes these keys where they belong; an error that a shard answers.
+    /// Writes keys to their shards. Returns the first error reply, if any.
     async fn put_in_shards(
         &self,
         mut due: Vec<(Vec<u8>, Vec<u8>)>,
@@ -90,7 +90,8 @@ impl Connection {
             let mut parts = BTreeMap::<_, Vec<_>>::new();
             for pair in std::mem::take(&mut due) {
                 let unit = Unit::of(self.session.db, &pair.0);
-                // Of several that move nobody would say which is not there.
+                // During a migration, batch per unit: a wrong-shard reply does not say which unit
+                // moved.
                 let part = (table.holder(unit), table.is_moving.then_some(unit));
                 parts.entry(part).or_default().push(pair);
             }

@@ -22,12 +22,13 @@ use crate::server::stats::tenant_info::bytes_here;
 use crate::shard::batch::Batch;
 
 const TOKEN_DIGITS: usize = 48;
-/// Users that a page of LIST looks at, unless told otherwise, and at most.
+/// Default and maximum number of users scanned per page of LIST.
 const PAGE: u64 = 100;
 const PAGE_MAX: u64 = 10_000;
-/// Every node looks at all its connections after a change of the users. A tenant that makes one is charged this.
+/// CPU time charged to a tenant for changing its user, since every node then rechecks all
+/// connections.
 const CHANGE_COST: Duration = Duration::from_millis(50);
-/// For so long a login that would fail waits for the leader.
+/// How long a failing login waits for the leader's users.
 const LEARN_WITHIN: Duration = Duration::from_millis(500);
 
 const EXISTS: WireError = WireError::Static(
@@ -62,7 +63,7 @@ impl Connection {
     }
 
     async fn create_tenant(&self, name: &[u8], args: Args<'_>) -> Reply {
-        // The name stands in URLs as their user.
+        // The name must be valid as the user part of a URL.
         let is_plain =
             name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
         if !is_plain || !database_name::is_of_database(&database_name::of_tenant(name)) {
@@ -231,7 +232,8 @@ impl Connection {
         TenantStore::new(&self.thread.shared, self.asker())
     }
 
-    /// Has this node know of a user that another node has made a moment ago, before a login with its name fails.
+    /// Catches up on users before failing a login, in case the user was just created on another
+    /// node.
     pub(super) async fn learn_of_users(&self) {
         let tenants = self.tenants();
         let asked = tokio::time::timeout(

@@ -8,7 +8,7 @@ use crate::ops::clock;
 use crate::server::commands::Waiting;
 use crate::server::connection::{Connection, Gone};
 
-/// Between two looks at what the replicas have.
+/// Backoff schedule for polling the replicas' progress.
 const LOOKS: [Duration; 5] = [
     Duration::from_millis(1),
     Duration::from_millis(1),
@@ -40,16 +40,17 @@ impl Connection {
             self.answer_waiting(local, found, out);
             return Ok(());
         }
-        // What is written from here on is not waited for.
+        // Later writes are not waited for.
         let (mut found, mut upto) = (replica.replicas_in_step(), None);
         let is_over = || !longest.is_zero() && start.elapsed() >= longest;
         for look in 0.. {
             if let Some((now, index)) = shard.in_step(upto).await {
-                // Who has what was acknowledged keeps it; a new leader has to learn who that is.
+                // Keep the maximum: replicas retain acknowledged writes, but a new leader must
+                // rediscover their progress.
                 found = if upto.is_some() { found.max(now) } else { now };
                 upto = Some(index);
             }
-            // Alone there never will be more; and who is told to stop waits for nobody.
+            // A standalone node never gains replicas, and a stopping node does not wait.
             let stops = replica.is_alone() || self.thread.shared.stop.has_begun();
             if found >= replicas || is_over() || stops {
                 break;
@@ -65,8 +66,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Where the data are spread: how many other nodes have for sure whatever was acknowledged, a majority of
-    /// each shard's having agreed on it.
+    /// With several shards, returns the number of other replicas guaranteed by the commit quorum to
+    /// have every acknowledged write.
     pub(in crate::server::connection) fn others_in_step(&self) -> Option<usize> {
         let shards = &self.thread.shared.shards;
         let table = shards.is_spread().then(|| shards.table())?;

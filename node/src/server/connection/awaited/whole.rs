@@ -1,4 +1,5 @@
-//! An operation that a command of the server makes for its client, wherever the key lies.
+//! Single-key operations that server commands issue on a client's behalf, on whichever shard owns
+//! the key.
 
 use cairn_protocol::command::CommandId;
 use cairn_protocol::resp::{Argv, Limits, Value, ValueDecoder};
@@ -9,11 +10,11 @@ use crate::shard::batch::Batch;
 
 const NOT_WHOLE: &str = "ERR a value could not be read whole: send the command again";
 
-/// The reason why such a command stops.
+/// Why such a command failed.
 pub(super) enum Refusal {
-    /// The client is told.
+    /// An error reply for the client.
     Told(String),
-    /// Its connection is over.
+    /// The connection must close.
     Gone,
 }
 
@@ -30,7 +31,7 @@ impl From<Gone> for Refusal {
 }
 
 impl Connection {
-    /// The whole reply to a read of one key, unless that is an error.
+    /// Reads one key and returns the complete decoded reply.
     pub(super) async fn read_whole(
         &mut self,
         command: CommandId,
@@ -40,13 +41,13 @@ impl Connection {
         let words = [spec.name.as_bytes(), key];
         let read = |batch: &mut Batch| batch.push_read(spec, db, Argv::from(&words), false);
         match self.ask_about(key, read).await {
-            // A read leaves nothing in doubt, so the connection can go on.
+            // A failed read has no side effects, so the connection can stay open.
             Err(Refusal::Gone) => Err(NOT_WHOLE.to_owned().into()),
             reply => reply,
         }
     }
 
-    /// Has the shard that has `key` by now execute one operation; its reply, unless that is an error.
+    /// Executes one operation on the shard that owns `key` and decodes its reply.
     pub(super) async fn ask_about(
         &mut self,
         key: &[u8],

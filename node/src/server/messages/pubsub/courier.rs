@@ -1,4 +1,4 @@
-//! Carries what clients publish to the other nodes, and from them to the clients here.
+//! Exchanges published messages with the other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,33 +17,33 @@ use crate::server::Shared;
 use crate::server::clients::wake_list::WakeList;
 use crate::transport::{Call, Class, SharedTransport};
 
-/// Between two looks at who the other nodes are.
+/// Interval between refreshes of the peer list.
 const MEET: Duration = Duration::from_millis(200);
-/// A node that was told nothing for so long is told that this one is there.
+/// An idle stream sends a keepalive at this interval.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// How long a node may take to hand on what it is sent.
+/// Timeout for a peer to deliver a batch.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Before a new stream begins.
+/// Delay before restarting a stream.
 const PAUSE: Duration = Duration::from_millis(50);
-/// What a node says, and who waits for the answer.
+/// A batch from a peer, with the channel for its acknowledgment.
 pub struct Arrival {
     from: NodeId,
     messages: Messages,
     answer: oneshot::Sender<MessagesTaken>,
 }
 
-/// Hands a node's messages to the thread. Whoever sends waits for the answer before it sends more, so there
-/// is one of each at most.
+/// Returns the handler that passes peers' batches to the thread. Each peer awaits the
+/// acknowledgment before sending more, which bounds the queue.
 pub fn taker(sender: UnboundedSender<Arrival>) -> MessageTaker {
     Arc::new(move |from, messages| {
         let (answer, taken) = oneshot::channel();
-        // Where the thread has ended, so has the answer's other end.
+        // If the thread has stopped, `answer` is dropped and the wait ends.
         let _ = sender.send(Arrival { from, messages, answer });
         Box::pin(async move { taken.await.ok() })
     })
 }
 
-/// Hands on what other nodes say, for ever: a lone node hears none.
+/// Delivers peers' messages to local subscribers. Never returns.
 pub async fn receive(shared: &Shared, mut arrivals: UnboundedReceiver<Arrival>) {
     while let Some(Arrival { from, messages, answer }) = arrivals.recv().await {
         let limits = shared.config.get().output_limits;
@@ -52,17 +52,17 @@ pub async fn receive(shared: &Shared, mut arrivals: UnboundedReceiver<Arrival>) 
             Some(neighbour) => neighbour.receive(&messages, |channel, payload| {
                 shared.pubsub.deliver(channel, payload, &limits, &wake_list);
             }),
-            // It is about to be met, and begins anew until then.
+            // The peer is not registered yet, and restarts its stream until it is.
             None => MessagesTaken { in_step: false },
         };
         wake_list.wake_all();
-        // Nobody waits for it who has given up.
+        // The sender may have timed out.
         let _ = answer.send(taken);
     }
     std::future::pending().await
 }
 
-/// Finds out who the other nodes are, and has each told what there is to tell. A lone node has none.
+/// Keeps the peer list current and spawns a sender for each peer. Idle on a standalone node.
 pub async fn meet(shared: &Arc<Shared>) {
     let Some(transport) = &shared.peers else { return std::future::pending().await };
     loop {
@@ -79,7 +79,7 @@ pub async fn meet(shared: &Arc<Shared>) {
     }
 }
 
-/// Tells a node all there is to tell, for as long as it is one of the others.
+/// Streams to a peer for as long as it is in the peer list.
 async fn carry(shared: Arc<Shared>, transport: SharedTransport, neighbour: Arc<Neighbour>) {
     let is_there = || {
         let known = shared.pubsub.neighbours.get(neighbour.node);
@@ -103,12 +103,12 @@ async fn carry(shared: Arc<Shared>, transport: SharedTransport, neighbour: Arc<N
                 break;
             }
             neighbour.note_taken();
-            // When it is over there is nothing to tell but that this node is there.
+            // On timeout, the next batch is an empty keepalive.
             let _ = timeout(KEEP_ALIVE, neighbour.wait()).await;
         }
         neighbour.close();
         if !answered {
-            // Its clients get nothing, so they count for nothing.
+            // An unreachable peer's subscribers must not be counted.
             neighbour.forget();
         }
         sleep(PAUSE).await;

@@ -1,9 +1,9 @@
-//! Who subscribes to what, and the way of a message to all of them.
+//! Pub/Sub subscriptions and message delivery.
 //!
-//! Messages are no data: they go into no log and wait for no majority. Whoever publishes puts a message
-//! into the [`outbox`](crate::server::clients::outbox) of each client of this node that subscribes, and hands it to the
-//! other nodes' [`neighbours`]. These also tell each other how many of their clients subscribe to what, so
-//! that any node can say it of the whole cluster.
+//! Messages are not logged and wait for no quorum. The publisher puts a message into the
+//! [`outbox`](crate::server::clients::outbox) of each local subscriber and forwards it to the other
+//! nodes through [`neighbours`]. Nodes also exchange subscriber counts, so that any node can report
+//! them for the whole cluster.
 
 pub mod courier;
 pub mod neighbours;
@@ -30,7 +30,7 @@ use table::Table;
 /// All subscriptions of this node's clients.
 #[derive(Debug, Default)]
 pub struct PubSub {
-    /// Clients stand in the order in which they connected.
+    /// Subscribers are ordered by client id.
     table: RwLock<Table<BTreeMap<u64, Arc<Client>>>>,
     /// The other nodes.
     pub neighbours: Neighbours,
@@ -54,9 +54,8 @@ impl PubSub {
         }
     }
 
-    /// Sends a message to all clients of all nodes that subscribe to `channel`; returns how many those
-    /// are. A client counts once for each of its subscriptions that matches, as in Redis. Those of this node
-    /// are sent it once they are woken.
+    /// Publishes a message cluster-wide and returns the number of receivers. A client counts once
+    /// per matching subscription, as in Redis. Local subscribers are woken through `wake_list`.
     pub fn publish(
         &self,
         channel: Channel<'_>,
@@ -68,7 +67,7 @@ impl PubSub {
             + self.neighbours.publish(channel, payload)
     }
 
-    /// Sends a message to the clients of this node that subscribe to `channel`, once they are woken.
+    /// Queues a message for the local subscribers of `channel`.
     pub fn deliver(
         &self,
         channel: Channel<'_>,
@@ -79,7 +78,7 @@ impl PubSub {
         self.deliver_to(&|_| true, (channel, payload), limits, wake_list)
     }
 
-    /// The same, to those of them only for whom `is_told` holds.
+    /// Like `deliver`, but only to subscribers for which `is_told` holds.
     pub fn deliver_to(
         &self,
         is_told: &dyn Fn(&Client) -> bool,
@@ -118,7 +117,7 @@ impl PubSub {
         here + self.neighbours.receivers(channel)
     }
 
-    /// The names that clients of all nodes subscribe to, as far as they match.
+    /// Returns the subscribed names across the cluster that match `pattern`.
     pub fn names(&self, space: Space, pattern: Option<&[u8]>) -> BTreeSet<Bytes> {
         let mut names = self.neighbours.names(space);
         names.extend(self.table.read().names(space).map(|(name, _)| name.clone()));
@@ -162,14 +161,13 @@ impl PubSub {
         counts
     }
 
-    /// How many clients of all nodes subscribe to one thing.
+    /// Returns the cluster-wide number of subscribers to `name`.
     pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
         let here = self.table.read().get(space, name).map_or(0, BTreeMap::len);
         here + self.neighbours.subscribers(space, name)
     }
 
-    /// Begins to tell a neighbour everything: first what is subscribed to here, then what changes, and
-    /// what is published.
+    /// Starts a stream to a peer with the current subscriptions. Changes and messages follow.
     fn open(&self, neighbour: &Neighbour) {
         // While this is held no subscription changes.
         let table = self.table.read();

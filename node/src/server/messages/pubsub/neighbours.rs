@@ -1,10 +1,9 @@
-//! The other nodes of the cluster: what is on its way to them, and what they say of their clients'
-//! subscriptions.
+//! Per-peer Pub/Sub state: outgoing queues and the peers' subscriber counts.
 //!
-//! To each of them goes a stream of items, a message between nodes at a time: what gathers while one is
-//! under way is the next. Nothing is sent twice. When some of it may be lost a new stream begins, with all
-//! that is subscribed to here; what was published meanwhile is lost, as it is for a client that is away.
-//! So a node that is dead holds up nobody, and costs [`HELD_BYTES_MAX`] at most.
+//! Each peer gets a stream of items, with one batch in flight while the next accumulates. Delivery
+//! is at most once. After a possible loss a new stream starts with the current subscriptions;
+//! messages published meanwhile are lost, as for a disconnected client. A dead peer therefore
+//! blocks nothing and costs at most [`HELD_BYTES_MAX`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -20,58 +19,59 @@ use tokio::sync::Notify;
 use super::table::{Space, Table};
 use crate::ops::entropy;
 
-/// Bytes that may wait for one node; a single item may be longer.
+/// Queue limit per peer. A single item may exceed it.
 const HELD_BYTES_MAX: usize = 64 << 20;
-/// Beyond so many of one tenant's, its further messages are dropped, so that it never costs others theirs.
+/// Per-tenant share of the queue. Further messages are dropped, so that one tenant cannot cause
+/// losses for others.
 const TENANT_BYTES_MAX: usize = HELD_BYTES_MAX / 8;
-/// Bytes that travel at once.
+/// Maximum batch size.
 const PART_BYTES: usize = 1 << 20;
 
-/// All other nodes that carry messages.
+/// All peers that support Pub/Sub forwarding.
 #[derive(Debug, Default)]
 pub struct Neighbours(RwLock<Vec<Arc<Neighbour>>>);
 
 /// Another node.
 #[derive(Debug)]
 pub struct Neighbour {
-    /// Which.
+    /// The peer's id.
     pub node: NodeId,
     outgoing: Mutex<Outgoing>,
-    /// Rings when there is something to send again.
+    /// Notified when there is something to send.
     bell: Notify,
     incoming: Mutex<Incoming>,
     told: RwLock<Told>,
 }
 
-/// How many of its clients subscribe to what.
+/// A peer's subscriber counts.
 type Told = Table<u32>;
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Whether a stream is under way: else nothing is kept for the node.
+    /// Whether a stream is open. Otherwise nothing is queued.
     is_open: bool,
     stream: u64,
     sequence: u64,
-    /// Each with the tenant whose message it is.
+    /// Queued items, each with its tenant.
     items: VecDeque<(Bytes, Option<u64>)>,
     bytes: usize,
     tenant_bytes: BTreeMap<u64, usize>,
-    /// Some are on their way.
+    /// A batch is in flight.
     is_sending: bool,
-    /// The node has taken some.
+    /// The peer has acknowledged a batch of this stream.
     is_taken: bool,
 }
 
 #[derive(Debug, Default)]
 struct Incoming {
-    /// None: the node is to begin anew.
+    /// `None` if the peer must start a new stream.
     stream: Option<u64>,
     next_sequence: u64,
     items: Items,
 }
 
 impl Neighbours {
-    /// Has these be all there are; returns those that are new.
+    /// Replaces the set of peers and returns the new ones.
     pub fn set(&self, nodes: &[NodeId]) -> Vec<Arc<Neighbour>> {
         let mut all = self.0.write();
         all.retain(|known| nodes.contains(&known.node));
@@ -82,12 +82,12 @@ impl Neighbours {
         new
     }
 
-    /// One of them.
+    /// Looks up a peer.
     pub fn get(&self, node: NodeId) -> Option<Arc<Neighbour>> {
         self.0.read().iter().find(|known| known.node == node).cloned()
     }
 
-    /// Hands on a message; returns how many of their clients get it, as far as they have said.
+    /// Forwards a message and returns the number of remote receivers, by the peers' last counts.
     pub fn publish(&self, channel: Channel<'_>, payload: &[u8]) -> usize {
         let all = self.0.read();
         if all.is_empty() {
@@ -100,7 +100,7 @@ impl Neighbours {
         all.iter().map(send).sum()
     }
 
-    /// Says how many clients of this node subscribe to something now.
+    /// Announces this node's subscriber count for `name`.
     pub fn tell_subscribers(&self, space: Space, name: &[u8], count: usize) {
         let all = self.0.read();
         if !all.is_empty() {
@@ -111,7 +111,7 @@ impl Neighbours {
         }
     }
 
-    /// How many clients of other nodes subscribe to one thing.
+    /// Returns the number of remote subscribers to `name`.
     pub fn subscribers(&self, space: Space, name: &[u8]) -> usize {
         let count = |neighbour: &Arc<Neighbour>| neighbour.subscribers(space, name);
         self.0.read().iter().map(count).sum()
@@ -123,12 +123,12 @@ impl Neighbours {
         self.0.read().iter().map(count).sum()
     }
 
-    /// Whether nothing is on its way to any of them.
+    /// Whether nothing is queued or in flight for any peer.
     pub fn have_all(&self) -> bool {
         self.0.read().iter().all(|neighbour| neighbour.has_all())
     }
 
-    /// The names that clients of other nodes subscribe to, some of them repeatedly.
+    /// Returns the names subscribed to on other nodes, possibly with duplicates.
     pub fn names(&self, space: Space) -> Vec<Bytes> {
         let mut names = Vec::new();
         for neighbour in &*self.0.read() {
@@ -162,18 +162,19 @@ impl Neighbour {
         *outgoing = Outgoing { is_open: true, stream, items, bytes, ..Outgoing::default() };
     }
 
-    /// Keeps nothing for it until a new stream begins.
+    /// Closes the stream and drops its queue.
     pub fn close(&self) {
         *self.outgoing.lock() = Outgoing::default();
     }
 
-    /// Forgets what it has said: it is not reached, or its clients are not.
+    /// Clears the state received from an unreachable peer.
     pub fn forget(&self) {
         *self.incoming.lock() = Incoming::default();
         *self.told.write() = Told::default();
     }
 
-    /// Sends it an item; false unless it has taken some of the same stream already.
+    /// Queues an item. Returns false if it was dropped or the peer has not acknowledged this stream
+    /// yet.
     fn tell(&self, item: &Bytes, tenant: Option<u64>) -> bool {
         let mut outgoing = self.outgoing.lock();
         if !outgoing.is_open {
@@ -203,7 +204,7 @@ impl Neighbour {
         is_taken
     }
 
-    /// What is to be sent next, if only that this node is there; None when a new stream is to begin.
+    /// Returns the next batch, which may be an empty keepalive; `None` if a new stream must start.
     pub fn next(&self) -> Option<Messages> {
         let mut outgoing = self.outgoing.lock();
         if !outgoing.is_open {
@@ -231,13 +232,13 @@ impl Neighbour {
         Some(Messages { stream, sequence, payload: payload.freeze() })
     }
 
-    /// Takes note that it has what was sent last.
+    /// Records that the last batch was acknowledged.
     pub fn note_taken(&self) {
         let mut outgoing = self.outgoing.lock();
         (outgoing.is_sending, outgoing.is_taken) = (false, true);
     }
 
-    /// Whether nothing is on its way to it, or will be.
+    /// Whether nothing is queued or in flight.
     pub fn has_all(&self) -> bool {
         let outgoing = self.outgoing.lock();
         !outgoing.is_open || outgoing.bytes == 0 && !outgoing.is_sending
@@ -253,7 +254,7 @@ impl Neighbour {
         }
     }
 
-    /// Takes what it says; calls `deliver` with each message that its clients have published.
+    /// Processes a batch from the peer, calling `deliver` for each published message.
     pub fn receive(
         &self,
         messages: &Messages,
@@ -280,7 +281,7 @@ impl Neighbour {
                     self.told.write().remove((tenant, subject), &name);
                 }
                 Ok(Some(Item::Subscribers { tenant, subject, name, count })) => {
-                    // A part of the stream would keep its whole buffer alive.
+                    // Copy the name, since a slice would keep the whole buffer alive.
                     *self.told.write().entry((tenant, subject), Bytes::copy_from_slice(&name)) =
                         count;
                 }
@@ -330,7 +331,7 @@ mod tests {
         (here, there, Arc::new(Neighbour::new(NodeId(1))))
     }
 
-    /// Carries all there is; what was published arrives in `read`.
+    /// Transfers one batch, collecting its messages in `read`.
     fn carry(from: &Neighbour, to: &Neighbour, read: &mut Vec<String>) -> bool {
         let messages = from.next().expect("a stream is under way");
         assert!(!from.has_all());

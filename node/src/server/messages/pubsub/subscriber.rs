@@ -1,4 +1,4 @@
-//! What one client subscribes to, until it goes.
+//! One client's subscriptions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::PubSub;
 use crate::server::clients::account::KEPT_NAME_BYTES;
 use crate::server::clients::registry::Client;
 
-/// The subscriptions of a client. Dropped, they end.
+/// A client's subscriptions, which end on drop.
 #[derive(Debug)]
 pub struct Subscriber {
     pubsub: Arc<PubSub>,
@@ -24,7 +24,7 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    /// One that subscribes to nothing yet.
+    /// Creates an empty set of subscriptions.
     pub fn new(pubsub: &Arc<PubSub>, client: &Arc<Client>, tenant: Option<u64>) -> Subscriber {
         let (pubsub, client) = (Arc::clone(pubsub), Arc::clone(client));
         Subscriber { pubsub, client, tenant, bytes: 0, names: Default::default() }
@@ -57,7 +57,7 @@ impl Subscriber {
         self.names[subject as usize].iter().cloned().collect()
     }
 
-    /// How many subscriptions replies count: channels and patterns together, shard channels alone.
+    /// Returns the count used in replies: channels and patterns together, or shard channels alone.
     pub fn count(&self, subject: Subject) -> usize {
         let [channels, patterns, shard_channels] = self.names.each_ref().map(BTreeSet::len);
         if subject == Subject::ShardChannel { shard_channels } else { channels + patterns }

@@ -1,4 +1,5 @@
-//! Subscriptions by tenant, subject and name. A message meets only the patterns of its own tenant.
+//! Subscriptions by tenant, subject and name. A message is matched only against its own tenant's
+//! patterns.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,7 +10,7 @@ use cairn_protocol::glob;
 /// A tenant's channels, patterns or shard channels; without a tenant, those of all other users.
 pub type Space = (Option<u64>, Subject);
 
-/// A value for each name that somebody subscribes to.
+/// A value for each subscribed name.
 #[derive(Debug, Default)]
 pub struct Table<T>(BTreeMap<Space, HashMap<Bytes, T>>);
 

@@ -1,5 +1,5 @@
-//! What this node proves itself with to clients that speak TLS, and whom it believes. All of it is read
-//! anew when its files have changed, and at once when an option has; connections that are open stay.
+//! The TLS server certificate and the CAs trusted for clients. They are reloaded when their files
+//! or options change; open connections are unaffected.
 
 mod version_one;
 
@@ -29,12 +29,12 @@ use crate::ops::clock;
 use crate::ops::config::{AuthClients, TlsSettings};
 use crate::transport::tls::{certificates_in, key_in};
 
-/// From so many days before its end on a certificate is warned of, each day.
+/// Warn daily from this many days before the certificate expires.
 const WARN_DAYS: u64 = 14;
 const DAY: u64 = 86_400;
 
-/// OpenSSL's names of what there is. AES-128 comes first: it is the cheapest, and as far beyond reach as
-/// AES-256.
+/// The supported suites with their OpenSSL names. AES-128 comes first: it is the fastest, and in
+/// practice as secure as AES-256.
 const CIPHERS: [(CipherSuite, &str); 6] = [
     (CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "ECDHE-ECDSA-AES128-GCM-SHA256"),
     (CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, "ECDHE-RSA-AES128-GCM-SHA256"),
@@ -48,7 +48,7 @@ const CIPHERSUITES: [(CipherSuite, &str); 3] = [
     (CipherSuite::TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
     (CipherSuite::TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256"),
 ];
-/// OpenSSL's words for kinds of suites that all of these are of, and for some that none is of.
+/// OpenSSL cipher classes that include all supported suites, and classes that include none.
 const ALL_OF: [&str; 3] = ["DEFAULT", "HIGH", "ALL"];
 const NONE_OF: [&str; 16] = [
     "ANULL", "ENULL", "NULL", "EXPORT", "EXP", "LOW", "MEDIUM", "DES", "3DES", "RC4", "MD5", "PSK",
@@ -59,25 +59,24 @@ const NONE_OF: [&str; 16] = [
 #[derive(Debug)]
 pub struct Certificate {
     used: RwLock<Used>,
-    /// Held while files are read: a look that began before CONFIG SET must not put back what that has
-    /// replaced.
+    /// Held while reading files, so that a periodic reload cannot undo a concurrent CONFIG SET.
     watched: Mutex<Watched>,
 }
 
 #[derive(Debug)]
 struct Watched {
-    /// What was asked for last, and could be used.
+    /// The last valid settings.
     settings: TlsSettings,
-    /// What was said of it last, so that it is said once.
+    /// The last warnings, to avoid repeating them.
     said: Said,
 }
 
 #[derive(Clone, Debug)]
 struct Used {
     config: Arc<ServerConfig>,
-    /// Of all that was read.
+    /// A digest of the key and all certificates.
     digest: Vec<u8>,
-    /// When it ends, after 1970; None when it does not say so as others do.
+    /// The expiry time since the Unix epoch; `None` if it cannot be parsed.
     end: Option<Duration>,
 }
 
@@ -88,25 +87,25 @@ struct Said {
 }
 
 impl Certificate {
-    /// Reads what `settings` name.
+    /// Loads the files named in `settings`.
     ///
     /// # Errors
-    /// What is missing or cannot be used, and what to do.
+    /// A file or option is missing or invalid.
     pub fn read(settings: &TlsSettings) -> Result<Certificate, String> {
         let used = RwLock::new(Files::read(settings)?.used(settings)?);
         let watched = Watched { settings: settings.clone(), said: Said::default() };
         Ok(Certificate { used, watched: Mutex::new(watched) })
     }
 
-    /// How clients are met that connect now.
+    /// Returns the TLS configuration for new connections.
     pub fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.used.read().config)
     }
 
-    /// Uses what `settings` name from now on.
+    /// Reloads with new settings.
     ///
     /// # Errors
-    /// As [`Certificate::read`]; then nothing has changed.
+    /// As [`Certificate::read`]; nothing changes in that case.
     pub fn renew(&self, settings: &TlsSettings) -> Result<(), String> {
         let mut watched = self.watched.lock();
         let used = Files::read(settings)?.used(settings)?;
@@ -115,7 +114,7 @@ impl Certificate {
         Ok(())
     }
 
-    /// Uses what is new in the files, and says when it ends if that is near.
+    /// Reloads the files if they changed, and warns if the certificate expires soon.
     pub fn look(&self) {
         let mut watched = self.watched.lock();
         let Watched { settings, said } = &mut *watched;
@@ -125,7 +124,7 @@ impl Certificate {
                 tracing::info!("a new certificate for clients was read, and is used from now on");
                 *said = Said::default();
             }
-            // Half of the files may be new.
+            // The files may be in the middle of an update.
             Err(why) if why != said.failed => {
                 tracing::warn!("the certificate for clients was not read anew: {why}");
                 said.failed = why;
@@ -152,26 +151,26 @@ impl Certificate {
         Ok(true)
     }
 
-    /// Until when it is good, as ISO 8601 writes it; empty when that is not known.
+    /// Returns the expiry time in ISO 8601; empty if unknown.
     pub fn until(&self) -> String {
         let end = self.used.read().end;
         let end = end.and_then(|end| DateTime::from_unix_duration(end).ok());
         end.map(|end| end.to_string()).unwrap_or_default()
     }
 
-    /// For how many days it is good.
+    /// Returns the days until the certificate expires.
     pub fn days_left(&self) -> Option<u64> {
         let now = clock::wall_ms() / 1000;
         self.used.read().end.map(|end| end.as_secs().saturating_sub(now) / DAY)
     }
 }
 
-/// What lies in the files.
+/// The parsed contents of the files.
 struct Files {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
-    /// Why other files beside those are no authorities.
+    /// Errors for the skipped files in the CA directory.
     passed_over: Vec<String>,
 }
 
@@ -244,7 +243,7 @@ impl Files {
         let end = own.cert.first().and_then(|own| end_of(own).ok());
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.ignore_client_order = settings.prefer_server_ciphers;
-        // One suffices for a client that comes back; the default is two.
+        // One ticket suffices for resumption; the default is two.
         config.send_tls13_tickets = usize::from(settings.session_caching);
         config.session_storage = match settings.session_caching {
             true => Arc::new(Sessions::new(settings)),
@@ -254,7 +253,7 @@ impl Files {
     }
 }
 
-/// The authorities whose certificates clients may have, and why other files in their directory are none.
+/// Loads the client CAs. Also returns the errors for skipped files in their directory.
 fn authorities(
     settings: &TlsSettings,
 ) -> Result<(Vec<CertificateDer<'static>>, Vec<String>), String> {
@@ -276,12 +275,12 @@ fn authorities(
                     found.extend(there.into_iter().filter(usable));
                 }
                 Err(why) if is_certificate_by_name(file) => passed_over.push(why.to_string()),
-                // Such a directory has other files too, which nobody takes for an authority's.
+                // Silently skip files that are not named like certificates.
                 Err(_) => {}
             }
         }
     }
-    // It has several names for the same, and the order is the file system's.
+    // A CA directory links each certificate under several names, in arbitrary order.
     found.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
     found.dedup();
     if found.is_empty() {
@@ -294,15 +293,15 @@ fn authorities(
     Ok((found, passed_over))
 }
 
-/// Whether a file is called as certificates are, or as OpenSSL links them: by a hash and a number.
+/// Whether a file has a certificate extension, or is named like an OpenSSL hash link.
 fn is_certificate_by_name(file: &Path) -> bool {
     let extension = file.extension().and_then(OsStr::to_str).unwrap_or_default();
     ["pem", "crt", "cer", "der"].contains(&extension.to_ascii_lowercase().as_str())
         || !extension.is_empty() && extension.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The key with its certificate, and what leads to the authority behind that: whoever puts a file together
-/// may not know the order.
+/// Pairs the key with its chain, moving the leaf certificate to the front in case the file is
+/// misordered.
 fn certified(
     mut chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -315,7 +314,7 @@ fn certified(
     let is_of_key = |certificate: &CertificateDer<'static>| {
         let certified = CertifiedKey::new(vec![certificate.clone()], Arc::clone(&key));
         let mismatch = rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch);
-        // What cannot be compared, as in a certificate of version 1, is left to the clients.
+        // If the keys cannot be compared, as with X.509 v1, leave the check to the clients.
         certified.keys_match() != Err(mismatch)
     };
     let own = chain.iter().position(is_of_key).ok_or_else(|| {
@@ -333,7 +332,7 @@ fn path_text(path: &Option<PathBuf>) -> String {
     path.as_deref().unwrap_or(Path::new("")).display().to_string()
 }
 
-/// The suites that are asked for, in that order.
+/// Returns a provider with the configured suites, in their order.
 fn provider(settings: &TlsSettings) -> Result<CryptoProvider, String> {
     let mut provider = ring_provider::default_provider();
     let mut wanted = suites("tls-ciphersuites", &settings.ciphersuites, &CIPHERSUITES)?;
@@ -344,8 +343,7 @@ fn provider(settings: &TlsSettings) -> Result<CryptoProvider, String> {
     Ok(provider)
 }
 
-/// Those of `there` that a list in OpenSSL's words asks for. Suites that are not there are passed over, as
-/// OpenSSL does.
+/// Selects from `there` by an OpenSSL cipher list. Unknown suites are skipped, as in OpenSSL.
 fn suites(
     option: &str,
     given: &str,
@@ -395,12 +393,12 @@ fn versions(given: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Strin
     if versions.is_empty() { Ok(vec![&TLS13, &TLS12]) } else { Ok(versions) }
 }
 
-/// When a certificate ends, after 1970 (RFC 5280, section 4.1).
+/// Returns a certificate's `notAfter` since the Unix epoch (RFC 5280, section 4.1).
 fn end_of(certificate: &[u8]) -> der::Result<Duration> {
     let certificate = AnyRef::from_der(certificate)?;
     let signed = AnyRef::decode(&mut SliceReader::new(certificate.value())?)?;
     let mut fields = SliceReader::new(signed.value())?;
-    // The version, which one of version 1 lacks; then number, algorithm, issuer.
+    // Skip the version (absent in v1), serial number, algorithm and issuer.
     if fields.peek_tag()?.is_context_specific() {
         AnyRef::decode(&mut fields)?;
     }
@@ -413,7 +411,7 @@ fn end_of(certificate: &[u8]) -> der::Result<Duration> {
     decode_time(&mut times)
 }
 
-/// The next time, after 1970.
+/// Decodes the next time value, as a duration since the Unix epoch.
 fn decode_time(times: &mut SliceReader<'_>) -> der::Result<Duration> {
     match times.peek_tag()? {
         Tag::UtcTime => UtcTime::decode(times).map(|time| time.to_unix_duration()),
@@ -421,7 +419,7 @@ fn decode_time(times: &mut SliceReader<'_>) -> der::Result<Duration> {
     }
 }
 
-/// Sessions that may be resumed, for a while.
+/// A TLS session cache with a timeout.
 #[derive(Debug)]
 struct Sessions {
     kept: Arc<ServerSessionMemoryCache>,
@@ -436,7 +434,7 @@ impl Sessions {
         }
     }
 
-    /// A session without the time behind it at which it was kept, unless that is too long ago.
+    /// Strips the trailing timestamp from a cached session. Returns `None` if it has expired.
     fn fresh(&self, mut value: Vec<u8>) -> Option<Vec<u8>> {
         let kept_ms = u64::from_le_bytes(*value.last_chunk()?);
         value.truncate(value.len() - size_of::<u64>());
@@ -476,7 +474,7 @@ mod tests {
         TlsSettings { auth_clients: AuthClients::No, ..Settings::defaults().tls }
     }
 
-    /// A certificate that ends with that year, and its key.
+    /// Writes a key and a certificate that expires at the end of `year`.
     fn write(dir: &Path, year: i32) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).expect("a name");
@@ -487,7 +485,7 @@ mod tests {
         std::fs::write(dir.join("tls.key"), key.serialize_pem()).expect("written");
     }
 
-    /// As Kubernetes changes a secret: the files are links through one that is put in place of another.
+    /// Mimics a Kubernetes secret update, which atomically swaps a directory symlink.
     #[test]
     fn new_files_are_taken_and_broken_ones_are_not() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -1,9 +1,8 @@
-//! Clients' certificates of X.509 version 1. Older OpenSSL issues them unless it is told of an extension,
-//! and redis-server takes them; webpki reads version 3 alone.
+//! X.509 v1 client certificates. Older OpenSSL issues them when given no extensions, and
+//! redis-server accepts them, but webpki parses only v3.
 //!
-//! Such a certificate says nothing of what it is for, nor whether it may issue others. So it is believed
-//! only where an authority that is trusted signed it itself (RFC 5280, sections 4.1 and 6.1.3). Signatures
-//! are checked by webpki.
+//! A v1 certificate has no key usage or basic constraints, so it is accepted only if a trusted CA
+//! signed it directly (RFC 5280, sections 4.1 and 6.1.3). webpki verifies the signatures.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use webpki::RawPublicKeyEntity;
 
 use super::decode_time;
 
-/// Judges clients' certificates: those of version 1 here, all others as `usual` does.
+/// Verifies v1 client certificates, and delegates all others to `usual`.
 #[derive(Debug)]
 pub(super) struct ClientJudge {
     pub(super) usual: Arc<dyn ClientCertVerifier>,
@@ -106,9 +105,9 @@ impl ClientCertVerifier for ClientJudge {
     }
 }
 
-/// What such a certificate says.
+/// A parsed v1 certificate.
 struct VersionOne<'a> {
-    /// All that the signature is of.
+    /// The signed part (`tbsCertificate`).
     signed: &'a [u8],
     algorithm: &'a [u8],
     signature: &'a [u8],
@@ -119,8 +118,7 @@ struct VersionOne<'a> {
 }
 
 impl<'a> VersionOne<'a> {
-    /// Fails for any other version too: it stands first where there is one, and there is no field of its
-    /// kind in version 1.
+    /// Parses a v1 certificate. Other versions fail, since they start with a version field.
     fn read(certificate: &'a CertificateDer<'_>) -> der::Result<VersionOne<'a>> {
         let mut whole = SliceReader::new(sequence(AnyRef::from_der(certificate)?)?)?;
         let signed = whole.tlv_bytes()?;
@@ -146,7 +144,7 @@ impl<'a> VersionOne<'a> {
     }
 
     fn is_signed_by(&self, root: &TrustAnchor<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        // An authority for some names only cannot be held to them by a certificate without extensions.
+        // A CA's name constraints cannot be enforced on a certificate without extensions.
         if root.subject.as_ref() != self.issuer || root.name_constraints.is_some() {
             return false;
         }
@@ -162,7 +160,7 @@ impl<'a> VersionOne<'a> {
     }
 }
 
-/// What is in a sequence.
+/// Returns the contents of a DER sequence.
 fn sequence(value: AnyRef<'_>) -> der::Result<&[u8]> {
     value.tag().assert_eq(Tag::Sequence)?;
     Ok(value.value())
