@@ -1,5 +1,5 @@
-//! `cairn backup`: takes the data of one moment from a running node, verifies them on their way, and
-//! keeps them in a file, or hands them on.
+//! `cairn backup`: streams a point-in-time backup from a running node to a file or standard output,
+//! verifying it on the way.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IsTerminal, Read, Write};
@@ -19,22 +19,22 @@ use crate::ops::config::{BackupArgs, HealthArgs};
 use crate::ops::units::{human_bytes, utc_text};
 use crate::ops::{clock, entropy};
 
-/// How long an answer may take: the node may have to commit first, and to find out who leads.
+/// Reply timeout. The node may first have to checkpoint and find the leader.
 const ANSWER: Duration = Duration::from_secs(90);
-/// Pieces asked for before the first of them has come, so that a node far away is not waited for.
+/// Chunk requests kept in flight, to hide network latency.
 const AHEAD: usize = 4;
-/// How much less than others' work this is urgent.
+/// The niceness of this process.
 const NICE: i32 = 10;
-/// Bytes after which a file is synced: the disk may be the one that the node waits for.
+/// Sync after this many bytes, since the node may depend on the same disk.
 const SYNC_BYTES: u64 = 8 << 20;
-/// How files are named, and what stands before that of one that is not whole yet.
+/// The suffix of backup files, and the prefix of incomplete ones.
 const SUFFIX: &str = ".backup";
 const UNFINISHED: &str = ".unfinished-";
 
 /// Takes a backup.
 ///
 /// # Errors
-/// Why there is none, and what to do.
+/// The backup failed; the message gives the cause and a remedy.
 pub fn backup(args: &BackupArgs) -> Result<(), String> {
     if args.to.is_none() && io::stdout().is_terminal() {
         return Err(
@@ -43,7 +43,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    // The node, if it runs here, goes first. What the system says to that changes nothing.
+    // Give a co-located node priority, best effort.
     let _ = rustix::process::nice(NICE);
     let mut node = Node::connect(&args.node)?;
     let pieces = node.begin()?;
@@ -62,7 +62,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes all of it; what it says of itself, and its length.
+/// Downloads and verifies the backup. Returns its metadata and length.
 fn take(
     node: &mut Node,
     to: &mut Sink,
@@ -105,12 +105,12 @@ pub(super) fn verify<R: Read>(
     }
 }
 
-/// How far the reading of a backup is: a bar on a terminal, nothing elsewhere.
+/// Progress of reading a backup, shown as a bar on a terminal.
 pub(super) struct Progress {
     bar: ProgressBar,
     start: Instant,
     keys: u64,
-    /// Pieces in all, and those that were read.
+    /// Total chunks, and chunks read.
     pieces: u64,
     seen: u64,
 }
@@ -155,11 +155,11 @@ impl Drop for Progress {
     }
 }
 
-/// What was taken or restored, in a line.
+/// Summarizes a backup in one line.
 pub(super) fn summary(about: &BackupAbout, bytes: u64, start: Instant) -> String {
     let where_from = match about.shards {
         0 => format!("entry {} of term {}", about.applied.1, about.applied.0),
-        // The first holds none.
+        // The first shard holds no keys.
         shards => format!("in {} shards", shards - 1),
     };
     let artifacts = match about.artifacts {
@@ -190,7 +190,7 @@ impl Node {
         Peer::connect(args, ANSWER).map(Node)
     }
 
-    /// Has it hold this moment; in how many pieces that comes.
+    /// Starts the backup and returns its number of chunks.
     pub(super) fn begin(&mut self) -> Result<u64, String> {
         self.0.send(&[b"CAIRN.BACKUP", b"BEGIN"])?;
         let about = self.receive()?;
@@ -225,7 +225,7 @@ impl Node {
 
 /// Where a backup goes.
 pub(super) enum Sink {
-    /// Only who reads it gets it.
+    /// Not stored; only the stream's reader sees it.
     Nowhere,
     File(Unfinished),
     Output(io::Stdout),
@@ -244,18 +244,18 @@ impl Sink {
     }
 }
 
-/// The bytes as the node hands them out, written down before they are read.
+/// Reads the backup from the node, copying each chunk to the sink first.
 pub(super) struct Stream<'a> {
     node: &'a mut Node,
     to: &'a mut Sink,
     piece: Vec<u8>,
     at: usize,
-    /// What to say instead of that the backup is not whole.
+    /// The underlying error, reported instead of a truncated backup.
     pub(super) failed: Option<String>,
 }
 
 impl<'a> Stream<'a> {
-    /// What a node hands out that has begun.
+    /// Creates the stream for a backup that has been started.
     pub(super) fn new(node: &'a mut Node, to: &'a mut Sink) -> Result<Stream<'a>, String> {
         node.ask_ahead()?;
         Ok(Stream { node, to, piece: Vec::new(), at: 0, failed: None })
@@ -292,8 +292,8 @@ impl Read for Stream<'_> {
     }
 }
 
-/// A file that has no name of a backup's until it is whole. It is locked while it is written, so that
-/// the next backup can tell what one that was killed has left.
+/// A file with a temporary name until it is complete. It is locked while being written, which lets
+/// the next backup recognize leftovers of a killed one.
 pub(super) struct Unfinished {
     dir: PathBuf,
     path: PathBuf,
@@ -308,13 +308,13 @@ impl Unfinished {
             return Err(format!("{} is no directory: make it first", dir.display()));
         }
         remove_leftovers(dir);
-        // No pid: in containers that share the directory all have the same.
+        // Not the pid, which is the same in all containers that share the directory.
         let path = dir.join(format!("{UNFINISHED}{:016x}", entropy::random_u64()));
         let failed = |error| format!("cannot write {}: {error}", path.display());
-        // Whoever reads it has all the data.
+        // Owner-only, since the file contains all data.
         let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         let file = options.map_err(failed)?;
-        // Where there are no locks nobody takes it for a leftover either.
+        // If locking is unsupported, the file is not mistaken for a leftover either.
         let _ = try_lock(&file);
         Ok(Unfinished { dir: dir.to_owned(), path, file, written: 0, synced: 0 })
     }
@@ -328,8 +328,7 @@ impl Unfinished {
         self.sync()
     }
 
-    /// Syncs what was written, and has the kernel forget it: the memory is better used for the node's
-    /// pool.
+    /// Syncs the file and drops it from the page cache, leaving the memory to the node's pool.
     fn sync(&mut self) -> Result<(), String> {
         self.file.sync_data().map_err(|error| self.failed(&error))?;
         let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
@@ -341,7 +340,7 @@ impl Unfinished {
         format!("writing {}: {error}", self.path.display())
     }
 
-    /// Gives it the name of a backup that was begun then; never that of another one.
+    /// Renames the file after the backup's start time, never overwriting another.
     fn finish(mut self, begun_ms: u64) -> Result<PathBuf, String> {
         self.sync()?;
         let stem = format!("cairn-{}", utc(begun_ms));
@@ -357,7 +356,7 @@ impl Unfinished {
         unreachable!("some number is free")
     }
 
-    /// Gives it that name, which must be in its directory, and no other file's.
+    /// Renames the file to `path`, which must be in the same directory and not exist.
     pub(super) fn finish_as(mut self, path: &Path) -> Result<(), String> {
         self.sync()?;
         self.take_name(path).map_err(|error| format!("{}: {error}", path.display()))
@@ -371,7 +370,7 @@ impl Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // It is not there any more once it has its name.
+        // Fails harmlessly after the rename.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -380,7 +379,7 @@ impl Drop for Unfinished {
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
-        // Not every file system can.
+        // Not every file system supports `RENAME_NOREPLACE`.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) if !to.exists() => {
             fs::rename(from, to)
         }
@@ -391,7 +390,7 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes what backups have left that were killed.
+/// Removes the leftovers of killed backups.
 fn remove_leftovers(dir: &Path) {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(UNFINISHED))

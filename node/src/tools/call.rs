@@ -71,7 +71,7 @@ fn scan(peer: &mut Peer, pattern: &str) -> Result<(), String> {
 
 fn print(reply: &Value) -> Result<(), String> {
     match io::stdout().write_all(&[raw(reply), vec![b'\n']].concat()) {
-        // A reader that went away, as `grep -q` does, has seen what it wanted.
+        // Ignore a pipe closed by its reader, such as `grep -q`.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(format!("cannot write to standard output: {error}"))
         }

@@ -1,4 +1,4 @@
-//! `cairn check`: is what a stopped node left whole?
+//! `cairn check`: verifies the integrity of a stopped node's files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,14 +21,14 @@ use crate::ops::lock_file::LockFile;
 use crate::ops::units::human_bytes;
 use crate::shard::recovery::{Pairing, pairing};
 
-/// What was found out.
+/// The results of the check.
 #[derive(Default)]
 struct Findings {
-    /// What the next start mends.
+    /// Inconsistencies that the next start repairs.
     mends: Vec<String>,
-    /// What is wrong, at least the first of it.
+    /// The problems found, possibly truncated.
     problems: Vec<String>,
-    /// How much of it is not listed.
+    /// Number of problems not listed.
     unlisted: u64,
     /// The indexes that differ from their keys.
     wrong_indexes: Vec<String>,
@@ -68,10 +68,10 @@ impl Findings {
     }
 }
 
-/// Walks the pool and reads the log of a node that does not run, and prints what it finds.
+/// Verifies the pools and log of a stopped node, and prints the findings.
 ///
 /// # Errors
-/// What kept it from looking.
+/// The check could not run.
 pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
     let _lock = LockFile::acquire_to_look(&args.dir).map_err(|refusal| refusal.to_string())?;
@@ -136,7 +136,7 @@ fn check_pool(
     Ok(Some(report.applied))
 }
 
-/// Holds the indexes of a pool whose blocks are sound against its keys.
+/// Verifies the indexes of an intact pool against its keys.
 fn check_indexes_of(pool: &Path, findings: &mut Findings) -> Result<(), String> {
     match look_at_file(pool, check_indexes) {
         Ok(report) if report.indexes == 0 => {}
@@ -211,7 +211,7 @@ fn checksums_text(deep: bool) -> &'static str {
 fn check_log(place: &Files, findings: &mut Findings) -> Result<Option<Recovered>, String> {
     let path = place.log.display();
     if !place.has_log {
-        // What that means depends on the pool, which says what it needs of it.
+        // Whether that is a problem depends on which entries the pool needs.
         say(&format!("log {path}: missing"));
         return Ok(Some(Recovered::default()));
     }

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use super::{dial, peer};
 use crate::ops::config::ClientToolArgs;
 
-/// Runs one of them to its end.
+/// Runs a client tool to completion.
 ///
 /// # Errors
-/// The reason, for people.
+/// The tool failed.
 pub fn client_tool(args: ClientToolArgs) -> Result<(), String> {
     let ClientToolArgs { tool, mut options, node, tls } = args;
     if options.password.is_none() {
@@ -24,7 +24,7 @@ pub fn client_tool(args: ClientToolArgs) -> Result<(), String> {
     tool.run(options)
 }
 
-/// No other name counts, since it may lead elsewhere at the next connection.
+/// Only `localhost` and literal addresses count, since other names may resolve differently later.
 fn is_loopback(address: &str) -> bool {
     address.starts_with("localhost:")
         || address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())

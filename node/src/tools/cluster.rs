@@ -1,4 +1,4 @@
-//! `cairn cluster`: how the data lie over shards and nodes, and what an operator changes about it.
+//! `cairn cluster`: shows and changes the placement of shards and replicas.
 
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
@@ -14,19 +14,19 @@ use super::{progress_bar, remark, say};
 use crate::ops::config::ClusterArgs;
 use crate::ops::units::human_bytes;
 
-/// How long a node may take to answer: whoever steers may have to be found first.
+/// Reply timeout. The node may first have to find the coordinator.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two looks at how far it is.
+/// Interval between progress polls.
 const LOOK: Duration = Duration::from_millis(200);
-/// When nothing has changed for so long, nothing will: whoever steers looks more often.
+/// The layout counts as stable after this long without a change; the coordinator runs more often.
 const CALM: Duration = Duration::from_secs(3);
-/// Between two lines of how far it is, where there is no terminal for a bar.
+/// Interval between progress lines when there is no terminal.
 const LINES: Duration = Duration::from_secs(5);
 
-/// Shows how the data lie, or has that changed and waits until it is.
+/// Shows the layout, or requests a change and waits for it to finish.
 ///
 /// # Errors
-/// What the node says, or why it says nothing.
+/// The node is unreachable or returns an error.
 pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     let mut node = Peer::connect(&args.node, PATIENCE)?;
     if args.order[0] == "status" {
@@ -50,7 +50,7 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     match &args.order[..] {
         [order, count] if order == "shards" => await_spread(&mut node, count),
         [order, emptied] if order == "drain" => {
-            // The reply names it by its number, whatever it was called.
+            // The reply has the node's id, however the node was specified.
             let number = done.split(' ').find(|word| word.parse::<u64>().is_ok());
             await_empty(&mut node, number.unwrap_or(emptied), emptied)
         }
@@ -58,7 +58,7 @@ pub fn cluster(args: &ClusterArgs) -> Result<(), String> {
     }
 }
 
-/// A bar on a terminal; elsewhere, as in a container or a script, a line now and then. `what` is counted.
+/// Reports progress as a bar on a terminal, and otherwise as periodic lines. `what` is the unit.
 fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
     let (bar, mut move_bar) = progress_bar(false, what);
     let (has_lines, mut told) = (!io::stderr().is_terminal(), Instant::now());
@@ -79,7 +79,7 @@ fn status(node: &mut Peer) -> Result<Value, String> {
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.place))
 }
 
-/// Shows how far it is until all is where it is to be.
+/// Shows progress until resharding is complete.
 fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("slots");
     let mut done = 0;
@@ -99,7 +99,7 @@ fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The slots and databases that are in the shard that is to have them. None count before the new shards have been
+/// Counts the units that are in their target shard. Returns 0 until all new shards have been
 /// assigned theirs.
 fn units_in_place(shards: &[Value]) -> u64 {
     let is_assigned = |shard: &Value| shard["slots"][0].is_array();
@@ -110,7 +110,8 @@ fn units_in_place(shards: &[Value]) -> u64 {
     u64::from(Unit::COUNT).saturating_sub(leaving)
 }
 
-/// Shows how far it is until a node has no replicas but that of the first shard, which all nodes have.
+/// Shows progress until a node has no replicas except that of the first shard, which every node
+/// has.
 fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> {
     let (bar, mut progress) = progress("replicas");
     let mut most = 0;
@@ -134,8 +135,7 @@ fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> 
     Ok(())
 }
 
-/// Waits until nothing is on its way any more. Nodes even out what they hold by themselves, some replicas at a
-/// time.
+/// Waits until the layout is stable. Rebalancing is automatic and moves a few replicas at a time.
 fn await_even(node: &mut Peer) -> Result<(), String> {
     let (bar, mut progress) = progress("shards");
     let (mut places, mut since) = (Vec::new(), Instant::now());
@@ -177,7 +177,7 @@ fn is_same_set(one: &Value, other: &Value) -> bool {
     one.len() == other.len() && one.iter().all(|item| other.contains(item))
 }
 
-/// The status for people.
+/// Formats the status for humans.
 fn text(status: &Value) -> String {
     let mut out = String::new();
     let list = |name: &str| status[name].as_array().map_or(&[][..], Vec::as_slice);
@@ -279,7 +279,7 @@ mod tests {
         let last = lines.last().expect("a shard");
         assert_eq!((last[0], last[1]), ("3", "12"));
         assert!(last.ends_with(&["11", "4", "a:1,", "a:1", "8"]), "{last:?}");
-        // Whatever another build says, nothing panics.
+        // A status of any shape must not cause a panic.
         assert!(super::text(&json!({})).starts_with("node"));
     }
 }

@@ -1,5 +1,5 @@
-//! `cairn dev`: a cluster on this machine in one command, for trying things out and for tests of
-//! applications. The nodes are processes of their own, so that one can be killed to see what happens.
+//! `cairn dev`: a local cluster in one command, for experiments and application tests. Each node is
+//! a separate process, so it can be killed to test failover.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
@@ -21,24 +21,24 @@ use crate::ops::signals::Signals;
 use crate::shard::recovery::pool_path;
 use cairn_protocol::ids::ShardId;
 
-/// How long the nodes may take to become a cluster.
+/// Timeout for the cluster to form.
 const START: Duration = Duration::from_secs(60);
-/// How long they may take to stop when asked to.
+/// Timeout for a graceful shutdown.
 const STOP: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(50);
-/// What is shown of the log of a node that ended at its start.
+/// Log lines shown for a node that fails to start.
 const TAIL_LINES: usize = 5;
 
-/// Starts the nodes, waits for Ctrl-C, SIGTERM or the end of the terminal, stops them.
+/// Starts the nodes, waits for SIGINT, SIGTERM or SIGHUP, and stops them.
 ///
 /// # Errors
-/// A node does not start, or ended and was the last.
+/// A node fails to start, or all nodes have exited.
 pub fn dev(args: &DevArgs) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
     let plan = Plan::new(args)?;
     runtime.block_on(async {
-        // Before the first node, so that none is left behind.
+        // Install the handlers first, so that no node is orphaned.
         let mut end = Signals::hear_with_hangup()?;
         let mut nodes = Nodes::start(&plan)?;
         let ended = tokio::select! {
@@ -53,11 +53,11 @@ pub fn dev(args: &DevArgs) -> Result<(), String> {
     })
 }
 
-/// Has this node stop when the `cairn dev` that started it has ended, even by `kill -9`: nobody else
-/// would stop it. Any other node goes on as it is.
+/// Makes this node stop when its parent `cairn dev` exits, even by `kill -9`. A no-op for other
+/// nodes.
 ///
 /// # Errors
-/// That one has ended already.
+/// The parent has already exited.
 pub fn stay_with_dev() -> Result<(), String> {
     let Ok(parent) = std::env::var(DEV_VARIABLE) else { return Ok(()) };
     let set = set_parent_process_death_signal(Some(Signal::TERM));
@@ -68,10 +68,10 @@ pub fn stay_with_dev() -> Result<(), String> {
     }
 }
 
-/// The command lines.
+/// The parameters for launching the nodes.
 struct Plan {
     dir: PathBuf,
-    /// The first node was a lone one, and the others are to join it.
+    /// The first node was standalone, and the others will join it.
     grows: bool,
     secret: String,
     /// The ports for clients.
@@ -144,7 +144,7 @@ fn node_dir(dir: &Path, at: usize) -> PathBuf {
     dir.join(format!("node-{}", at + 1))
 }
 
-/// Whether the nodes can listen: told before anything is made or started.
+/// Checks that the ports are free, before anything is created or started.
 fn check_free(ports: &[u16]) -> Result<(), String> {
     let taken = |port: u16, what: &str, error: std::io::Error| {
         format!(
@@ -154,7 +154,7 @@ fn check_free(ports: &[u16]) -> Result<(), String> {
     };
     for port in ports {
         TcpListener::bind(("127.0.0.1", *port)).map_err(|error| taken(*port, "", error))?;
-        // A lone node has no peers.
+        // A standalone node has no peer port.
         if ports.len() > 1 {
             let peer = port + PEER_PORT_OFFSET;
             UdpSocket::bind(("127.0.0.1", peer))
@@ -171,7 +171,7 @@ struct DevNode {
     log: PathBuf,
     /// Where this run begins in its log.
     log_from: u64,
-    /// None: it has ended.
+    /// `None` once the process has exited.
     child: Option<Child>,
 }
 
@@ -187,34 +187,34 @@ impl DevNode {
         Ok(DevNode { name, port: plan.ports[at], log, log_from, child })
     }
 
-    /// How it ended, once, if it has.
+    /// Reaps the process if it has exited. Returns its status only once.
     fn ended(&mut self) -> Option<String> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status.to_string())
     }
 
-    /// What this run said.
+    /// Returns this run's log output.
     fn said(&self) -> String {
         let said = fs::read(&self.log).unwrap_or_default();
         let said = said.get(self.log_from as usize..).unwrap_or_default();
         String::from_utf8_lossy(said).into_owned()
     }
 
-    /// The last of it.
+    /// Returns the last lines of this run's log.
     fn last_words(&self) -> String {
         let said = self.said();
         let lines: Vec<&str> = said.lines().collect();
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// Where its console is, if it has one.
+    /// Returns the console's URL, if any.
     fn console(&self) -> Option<String> {
         let said = self.said();
         said.split_once(CONSOLE_AT)?.1.split_whitespace().next().map(str::to_owned)
     }
 
-    /// Whether it answers what needs a leader.
+    /// Whether the node answers a command that needs a leader.
     fn answers(&self) -> bool {
         let reply = ask(("127.0.0.1", self.port), None, &[], &[NEEDS_LEADER]);
         reply.is_ok_and(|reply| reply.starts_with(':') || reply.starts_with("-NOAUTH"))
@@ -224,7 +224,7 @@ impl DevNode {
 struct Nodes(Vec<DevNode>);
 
 impl Nodes {
-    /// Starts all; those that were started are stopped again if one is not.
+    /// Starts all nodes. If one fails, stops those already started.
     fn start(plan: &Plan) -> Result<Nodes, String> {
         let mut nodes = Nodes(Vec::new());
         for at in 0..plan.ports.len() {
@@ -239,7 +239,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Waits until all of them answer, and says so.
+    /// Waits until all nodes respond, and prints a summary.
     async fn ready(&mut self, port: u16) -> Result<(), String> {
         let start = clock::now();
         for at in 0..self.0.len() {
@@ -285,7 +285,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Says who ends, until that is asked for or all have.
+    /// Reports node exits until a signal arrives or all have exited.
     async fn watch(&mut self, end: &mut Signals) -> Result<(), String> {
         loop {
             for node in &mut self.0 {
@@ -306,7 +306,7 @@ impl Nodes {
         }
     }
 
-    /// Stops them in order; at once when asked again.
+    /// Stops the nodes gracefully, or immediately on a second signal.
     async fn stop(&mut self, end: &mut Signals) {
         let start = clock::now();
         self.signal(Signal::TERM);
@@ -329,7 +329,7 @@ impl Nodes {
 
     fn signal(&self, signal: Signal) {
         for child in self.0.iter().filter_map(|node| node.child.as_ref()) {
-            // One that has just ended needs none.
+            // The process may have just exited.
             let _ = kill_process(Pid::from_child(child), signal);
         }
     }

@@ -1,4 +1,4 @@
-//! How our own tools reach a node: the one way to it, plain or under TLS.
+//! Blocking connections from the tools to a node, plaintext or TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
@@ -26,10 +26,10 @@ pub(super) enum Wire {
 }
 
 impl Wire {
-    /// Connects to `host`, where nothing may take longer than `patience`.
+    /// Connects to `host`, with `patience` as the connect, read and write timeout.
     ///
     /// # Errors
-    /// What the system says, or why one does not believe the other.
+    /// The connection or the TLS setup fails.
     pub fn dial(
         host: &str,
         port: u16,
@@ -47,7 +47,7 @@ impl Wire {
         Ok(Wire::Tls(Box::new(StreamOwned::new(session, socket))))
     }
 
-    /// Changes how long anything may take.
+    /// Sets the read timeout.
     pub fn set_patience(&self, patience: Duration) -> io::Result<()> {
         let socket = match self {
             Wire::Plain(socket) => socket,
@@ -56,7 +56,7 @@ impl Wire {
         socket.set_read_timeout(Some(patience))
     }
 
-    /// Whether the other end has closed it while it owed no answer.
+    /// Whether the peer has closed the connection. Valid only while no reply is outstanding.
     pub fn is_closed(&self) -> bool {
         let socket = match self {
             Wire::Plain(socket) => socket,
@@ -68,7 +68,7 @@ impl Wire {
         !(is_silent && is_set_back)
     }
 
-    /// Says that nothing more will be sent; what was asked for is still answered.
+    /// Closes the write side. Replies can still be read.
     pub fn finish_writing(&mut self) -> io::Result<()> {
         match self {
             Wire::Plain(socket) => socket.shutdown(Shutdown::Write),
@@ -105,7 +105,7 @@ impl Write for Wire {
     }
 }
 
-/// Tries all addresses of a name: `localhost` may be `::1` first, where nobody listens.
+/// Tries all addresses of a name, since `localhost` may first resolve to an unused `::1`.
 fn connect(host: &str, port: u16, patience: Duration) -> io::Result<TcpStream> {
     if host.starts_with('/') {
         // Both kinds of socket take the same calls, except those for addresses.
@@ -155,9 +155,9 @@ pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, Strin
     builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())
 }
 
-/// Whom a tool believes. On this machine a node is reached by an address that its certificate does not
-/// have, as health checks do, and nobody is in between: there the name is not compared, and without an
-/// authority nothing is.
+/// Verifies the server's certificate. Over loopback the name is not checked, because health checks
+/// use an address that is not in the certificate and no third party is in between. Without a CA,
+/// any certificate is accepted.
 #[derive(Debug)]
 struct Judge {
     chain: Option<Arc<WebPkiServerVerifier>>,
@@ -175,7 +175,7 @@ impl ServerCertVerifier for Judge {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
-        // The name comes last: whoever is refused for it has come through all the rest.
+        // The name is checked last, so a name error means that all other checks passed.
         match chain.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },

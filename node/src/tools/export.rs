@@ -1,6 +1,6 @@
-//! `cairn export`: the data of one moment as an RDB file, which Redis and Valkey load.
+//! `cairn export`: writes a point-in-time RDB file for Redis or Valkey.
 //!
-//! Of a running node a backup is taken, into a directory beside the file that goes when the file is there.
+//! A running node is first backed up into a temporary directory next to the file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,10 +24,10 @@ use crate::ops::{clock, entropy};
 use crate::shard::pool_file::PoolFile;
 use crate::shard::recovery::{other_pools, pool_path, recover_all};
 
-/// Writes the file.
+/// Writes the RDB file.
 ///
 /// # Errors
-/// Why there is none, and what to do.
+/// The export failed; the message gives the cause and a remedy.
 pub fn export(args: &ExportArgs) -> Result<(), String> {
     let file = &args.file;
     if file.symlink_metadata().is_ok() {
@@ -65,7 +65,7 @@ fn of_running(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
         moment.ok_or_else(|| format!("{} lacks the moment of the backup", pool.display()))
     });
     let others: Vec<Pin> = others.collect::<Result<_, String>>()?;
-    // Nothing was on its way when it was taken.
+    // No keys were migrating when the backup was taken.
     let units = Units::default();
     let shards: Vec<_> = [first.view()]
         .into_iter()
@@ -79,7 +79,7 @@ fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
     let place = Files::find(dir)?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     if identity::is_in(dir) {
-        // Which entries of its log are agreed only the others know.
+        // Only the other members know which of its log entries are committed.
         let store = open(&place.pool)?;
         if read_shard_map(&store.view()).is_some() {
             return Err(format!(
@@ -116,7 +116,7 @@ fn open(pool: &Path) -> Result<Store, String> {
     Ok(store)
 }
 
-/// To open a pool that is there, and that nothing is added to.
+/// Returns options for opening an existing pool that will not grow.
 fn pool_options(pool: &Path) -> PoolOptions {
     let capacity_bytes = fs::metadata(pool).map_or(0, |meta| meta.len()).saturating_mul(2);
     PoolOptions { capacity_bytes, new_hash_key: [0; 2], new_uuid: entropy::random_16() }
@@ -133,7 +133,7 @@ fn write(
     let total = total.sum();
     let (bar, mut progress) = progress_bar(args.quiet, "keys");
     let (seconds, mut bytes) = ((now_ms / 1000).to_string(), 0);
-    // Redis says by these who wrote a file, and complains of none that is missing.
+    // These fields identify the writer. Redis requires none of them.
     let about = [("cairn-ver", env!("CARGO_PKG_VERSION")), ("ctime", seconds.as_str())];
     let written = write_keys(shards, now_ms, &about, args.options, &mut |piece, keys| {
         progress(keys, total);
@@ -205,7 +205,7 @@ fn warn(written: &Exported, target: Target) {
     }
 }
 
-/// A directory that goes when this is dropped.
+/// A temporary directory, removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {

@@ -8,14 +8,14 @@ use crate::shard::pool_file::PoolFile;
 use crate::shard::recovery::{LOG_DIR, other_pools, pool_path};
 use cairn_protocol::ids::ShardId;
 
-/// Where pool and log lie.
+/// The paths of a node's pools and log.
 #[derive(Debug)]
 pub struct Files {
-    /// The pool file, which is there.
+    /// The first shard's pool file, which exists.
     pub pool: PathBuf,
     /// The log's directory.
     pub log: PathBuf,
-    /// Whether that is there.
+    /// Whether the log directory exists.
     pub has_log: bool,
     /// The pools of other shards than the first.
     others: Vec<(ShardId, PathBuf)>,
@@ -55,7 +55,7 @@ impl Files {
 }
 
 impl Files {
-    /// The pool of each shard, the first one's first.
+    /// Returns each shard's pool, starting with the first shard.
     pub fn pools(&self) -> Vec<(ShardId, PathBuf)> {
         [(ShardId::FIRST, self.pool.clone())].into_iter().chain(self.others.clone()).collect()
     }
@@ -65,7 +65,7 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// What has come of a peer's pool that is to take the place of this one, and what it takes of the disk.
+/// Returns the path and disk usage of a partial snapshot transfer for this pool, if any.
 pub(super) fn incoming(pool: &Path) -> Option<(PathBuf, u64)> {
     let path = PoolFile::new(pool).incoming();
     let meta = std::fs::metadata(&path).ok()?;

@@ -14,14 +14,14 @@ use crate::routing::router::TAKEN_OUT;
 /// How long `health` waits for each step.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A cheap read, which is only answered by who leads or reaches who does.
+/// A cheap read that succeeds only on the leader or through it.
 pub(super) const NEEDS_LEADER: &[u8] = b"DBSIZE";
 
-/// Where it says whether it takes writes and its vote counts: until then nobody has a use of it when
-/// another dies, or is restarted.
+/// Reports whether the node accepts writes and is a voter. Until then it cannot cover for another
+/// node's failure or restart.
 const STANDING: &[&[u8]] = &[b"INFO", b"replication"];
 
-/// The status of the largest cluster is shorter.
+/// Reply size limit, above the status of the largest cluster.
 const REPLY_BYTES_MAX: u64 = 8 << 20;
 
 /// A node's answer to a question that needs a login.
@@ -40,16 +40,17 @@ struct Probe<'a> {
     login: Vec<&'a [u8]>,
 }
 
-/// Asks a node whether it answers PING, which it does to anybody; or whether it is ready for traffic, or safe to stop.
+/// Checks liveness with an unauthenticated PING, or else readiness or whether the node is safe to
+/// stop.
 ///
 /// # Errors
-/// When it does not, or is not.
+/// The check fails.
 pub fn health(args: &HealthArgs) -> Result<(), String> {
     let host = args.host.trim_start_matches('[').trim_end_matches(']');
     let place = format!("{}:{}", args.host, args.port);
     let probe = Probe { args, host, place, login: Vec::new() };
     if !args.ready && !args.safe_to_stop {
-        // No password is sent: whoever has changed it since is not to have the node killed for that.
+        // Send no password, so that a password change cannot get the node killed.
         let reply = probe.ask(&[b"PING"])?;
         let is_there = ["+PONG", "-NOAUTH", "-NOPERM"].iter().any(|word| reply.starts_with(word));
         return if is_there { Ok(()) } else { Err(probe.unexpected(&reply)) };
@@ -130,7 +131,7 @@ impl Probe<'_> {
             Verdict::No(why) => return Err(format!("{place} is not {what}: {why}")),
             Verdict::Refused => {}
         }
-        // The same node says it over HTTP to anybody, and does not say why.
+        // Fall back to the HTTP probe, which needs no login but gives no reason.
         let who = match self.login.is_empty() {
             true => "a password: give it with --requirepass or CAIRN_REQUIREPASS",
             false => "another password, or another user with --user or CAIRN_USER",
@@ -147,13 +148,13 @@ fn last_line(replies: &str) -> &str {
     replies.trim_end().rsplit("\r\n").next().unwrap_or_default()
 }
 
-/// Whether a node has refused to say something to whoever asked.
+/// Whether the replies contain an authentication or permission error.
 fn is_refused(replies: &str) -> bool {
     let codes = ["-NOAUTH", "-WRONGPASS", "-NOPERM"];
     replies.lines().any(|line| codes.iter().any(|code| line.starts_with(code)))
 }
 
-/// What a node's port for HTTP answers to probes.
+/// Runs an HTTP probe and returns whether it passed.
 fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
     let mut wire = Wire::dial(host, port, None, HEALTH_TIMEOUT)?;
     let head = format!("GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n");
@@ -167,8 +168,8 @@ fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
     }
 }
 
-/// Why a node that says this of its standing is not ready, if it is not. An older build says only
-/// whether it votes.
+/// Extracts from INFO replication why the node is not ready. Older builds report only whether they
+/// are voters.
 fn unready(standing: &str) -> Option<&str> {
     let field = |name: &str| standing.lines().find_map(|line| line.strip_prefix(name));
     match field("unready:") {
@@ -177,7 +178,7 @@ fn unready(standing: &str) -> Option<&str> {
     }
 }
 
-/// For people: what the system says of a wait that was too long is that it may be tried again.
+/// Describes an I/O error. The system's text for a timeout (EAGAIN) would be misleading.
 fn why(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
@@ -187,7 +188,7 @@ fn why(error: &io::Error) -> String {
     }
 }
 
-/// Sends a command to the node at a host and port; what it answers, to AUTH before that if that is given.
+/// Sends a command, preceded by AUTH if `login` is given, and returns the raw replies.
 pub(super) fn ask(
     (host, port): (&str, u16),
     tls: Option<&TlsArgs>,

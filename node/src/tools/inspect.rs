@@ -1,7 +1,7 @@
-//! `cairn inspect`: what is a node's directory made of?
+//! `cairn inspect`: describes the contents of a node's directory.
 //!
-//! The summary (superblocks, files) is read in O(1) and without mapping anything, so it can be had of
-//! a running node too. The rest walks everything, which only holds still while no node writes it.
+//! The summary (superblocks and files) takes O(1) and maps nothing, so it also works on a running
+//! node. The rest needs a full traversal, and therefore a stopped node.
 
 mod text;
 
@@ -21,27 +21,27 @@ use crate::ops::config::InspectArgs;
 use crate::ops::lock_file::{LockError, LockFile};
 use crate::raft::vote::Vote;
 
-/// What was looked at.
+/// The results of the inspection.
 struct Findings {
     place: Files,
     /// The pid of the node that runs there.
     running: Option<String>,
-    /// The pool of each shard, the first one's first.
+    /// Each shard's pool, starting with the first shard.
     pools: Vec<PoolFindings>,
-    /// What an open of the log would find, or why it would not.
+    /// The result of scanning the log, if it was scanned.
     log: Option<Result<(Recovered, Vec<SegmentLook>), String>>,
 }
 
 /// A pool.
 struct PoolFindings {
     path: PathBuf,
-    /// A pool of a peer's that has arrived in part, and what it takes of the disk.
+    /// The path and disk usage of a partial snapshot transfer.
     incoming: Option<(PathBuf, u64)>,
-    /// Bytes of the pool file, and those that take space.
+    /// The pool file's apparent and allocated size.
     file_bytes: u64,
     allocated_bytes: u64,
     copies: [CopyLook; 2],
-    /// What the walk found, or why there was none.
+    /// The result of the traversal, if there was one.
     walk: Option<Result<Report, String>>,
 }
 
@@ -54,7 +54,7 @@ impl Findings {
 }
 
 impl PoolFindings {
-    /// The copy that counts: the good one with the higher sequence.
+    /// Returns the valid superblock with the higher sequence number.
     fn newest(&self) -> Option<(usize, &Superblock)> {
         let good =
             self.copies.iter().enumerate().filter_map(|(number, copy)| match &copy.content {
@@ -77,10 +77,10 @@ impl PoolFindings {
     }
 }
 
-/// Prints what lies in a node's directory.
+/// Prints the contents of a node's directory.
 ///
 /// # Errors
-/// What kept it from looking.
+/// The directory cannot be inspected.
 pub fn inspect(args: &InspectArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
     // Held until everything was read.
@@ -129,7 +129,7 @@ fn as_json(findings: &Findings) -> Value {
         Some(Ok((recovered, segments))) => log_json(recovered, segments),
     };
     let mut pools = findings.pools.iter().map(pool_json);
-    // The first one's fields stand beside what concerns all.
+    // The first pool's fields are at the top level.
     let mut all = pools.next().unwrap_or_default();
     all["running_pid"] = json!(findings.running);
     all["extent_bytes"] = json!(EXTENT);
@@ -241,7 +241,7 @@ fn walk_json(report: &Report) -> Value {
         })
     });
     let databases = shape.databases.iter().map(|db| {
-        // Programs know the hidden database as 16.
+        // The JSON output numbers the hidden database 16.
         let is_hidden = db.db == cairn_store::Db::STAGE;
         let number = if is_hidden { cairn_store::Db::CLASSIC } else { db.db.of_keys().0 };
         json!({

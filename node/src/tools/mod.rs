@@ -1,8 +1,12 @@
-//! The commands beside `server`: `check` verifies a stopped node's pool and log, `inspect` shows what
-//! they are made of, `repair` keeps what can be kept of a damaged log, `health` asks a running node,
-//! `dev` runs a cluster on this machine, `cluster` shows and changes how data lie over shards, `backup` keeps one moment of a running node, `restore` makes a
-//! new one of it. `import` brings data out of Redis or Valkey, and `export` writes them for these.
-//! `mcp`, `db`, `model` and `tenant` are only started here: `client/tools` has them.
+//! The subcommands other than `server`:
+//!
+//! - `check`, `inspect` and `repair` verify, describe and salvage a node's pool and log.
+//! - `health` probes a running node.
+//! - `dev` runs a local cluster.
+//! - `cluster` shows and changes the shard layout.
+//! - `backup` takes a point-in-time backup, and `restore` creates a node from one.
+//! - `import` and `export` move data from and to Redis or Valkey.
+//! - `mcp`, `db`, `model` and `tenant` are only launched here; they live in `client/tools`.
 
 mod backup;
 mod call;
@@ -40,16 +44,16 @@ use std::process::ExitCode;
 use cairn_store::pool::EPOCHS_AHEAD;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// What became of looking at a node's directory; the exit codes are those of fsck.
+/// The result of checking a node's directory, with fsck's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// Nothing is wrong.
     Clean = 0,
-    /// Nothing is lost, and the next start mends what is not as it should be.
+    /// No data is lost, and the next start repairs the inconsistencies.
     Mendable = 1,
-    /// Something is damaged.
+    /// Something is corrupt.
     Damaged = 4,
-    /// Nothing could be looked at: no pool, a running node, a newer format, a refusal of the system.
+    /// The check could not run: no pool, a running node, a newer format or an I/O error.
     Refused = 8,
 }
 
@@ -59,17 +63,17 @@ impl From<Verdict> for ExitCode {
     }
 }
 
-/// Prints a line. A reader that went away, as `head` does, has seen what it wanted.
+/// Prints a line, ignoring errors such as a pipe closed by `head`.
 fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// Prints a line that nobody waits for to standard error, which may be closed, or full.
+/// Prints a line to standard error, ignoring errors.
 fn remark(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// An epoch for people, who wonder at the gap that a crash leaves in their numbers.
+/// Formats an epoch, explaining the gap that a crash leaves in the numbering.
 fn epoch_text(epoch: u64) -> String {
     if epoch <= EPOCHS_AHEAD {
         return epoch.to_string();
@@ -77,7 +81,7 @@ fn epoch_text(epoch: u64) -> String {
     format!("{epoch} (the numbers skip {EPOCHS_AHEAD} after a crash)")
 }
 
-/// A bar on a terminal, for what takes a while; nothing elsewhere. `what` is counted.
+/// Returns a progress bar, shown only on a terminal, and its update callback. `what` is the unit.
 fn progress_bar(quiet: bool, what: &str) -> (ProgressBar, impl FnMut(u64, u64)) {
     let target = match quiet {
         true => ProgressDrawTarget::hidden(),

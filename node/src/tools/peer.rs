@@ -1,4 +1,4 @@
-//! A conversation with a server: requests, and a reply to each.
+//! A blocking RESP client for the tools.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use crate::ops::config::{HealthArgs, TlsArgs, read_secret};
 /// Bytes that are read at once.
 const READ_BYTES: usize = 256 << 10;
 
-/// The password that is given, or stands in a file.
+/// Returns the password from the arguments or their password file.
 ///
 /// # Errors
 /// The file cannot be read.
@@ -24,7 +24,7 @@ pub(super) fn password(args: &HealthArgs) -> Result<String, String> {
     }
 }
 
-/// AUTH for a user, who may need no password; nothing where nobody is named.
+/// Builds the AUTH command; empty if there is neither user nor password.
 pub(super) fn auth<'a>(user: &'a str, password: &'a str) -> Vec<&'a [u8]> {
     match (user, password) {
         ("", "") => Vec::new(),
@@ -33,23 +33,23 @@ pub(super) fn auth<'a>(user: &'a str, password: &'a str) -> Vec<&'a [u8]> {
     }
 }
 
-/// A connection to a server that is asked.
+/// A connection to a server.
 pub(super) struct Peer {
-    /// Where it is, for people.
+    /// The server's `host:port`, for messages.
     pub(super) place: String,
     wire: Wire,
     patience: Duration,
     decoder: ValueDecoder,
-    /// What has come is what `waits` tells of it.
+    /// The receive buffer; `waits` is its unparsed range.
     buffer: Vec<u8>,
     waits: Range<usize>,
 }
 
 impl Peer {
-    /// Connects to the node that the arguments name, and logs in there.
+    /// Connects to the node in `args` and authenticates.
     ///
     /// # Errors
-    /// Why that is not possible.
+    /// Connecting or authenticating fails.
     pub(super) fn connect(args: &HealthArgs, patience: Duration) -> Result<Peer, String> {
         let at = (args.host.as_str(), args.port);
         let password = password(args)?;
@@ -58,10 +58,10 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Connects to a host and port, where no answer may take longer than `patience`.
+    /// Connects to a host and port, with `patience` as the timeout.
     ///
     /// # Errors
-    /// Why that is not possible.
+    /// Connecting fails.
     pub(super) fn dial(
         (host, port): (&str, u16),
         tls: Option<&TlsArgs>,
@@ -75,7 +75,7 @@ impl Peer {
         Ok(Peer { place, wire, patience, decoder, buffer: Vec::new(), waits: 0..0 })
     }
 
-    /// Says who asks, if anybody is named.
+    /// Authenticates, if a user or password is given.
     ///
     /// # Errors
     /// As [`Peer::ask`].
@@ -84,10 +84,10 @@ impl Peer {
         if words.is_empty() { Ok(()) } else { self.ask(&words).map(drop) }
     }
 
-    /// Sends a request and returns its reply, if that is no error.
+    /// Sends a request and returns its reply.
     ///
     /// # Errors
-    /// What the server says, or why it says nothing.
+    /// The reply is an error, or the connection fails.
     pub(super) fn ask(&mut self, command: &[&[u8]]) -> Result<Value, String> {
         self.send(command)?;
         match self.receive()? {
@@ -96,7 +96,7 @@ impl Peer {
         }
     }
 
-    /// What INFO says in one of its sections.
+    /// Returns one section of INFO.
     ///
     /// # Errors
     /// As [`Peer::ask`].
@@ -123,10 +123,10 @@ impl Peer {
         self.wire.write_all(requests).map_err(|error| self.lost(&error))
     }
 
-    /// The next reply.
+    /// Reads the next reply.
     ///
     /// # Errors
-    /// The connection is broken, or what comes is no reply.
+    /// The connection is broken, or the reply is malformed.
     pub(super) fn receive(&mut self) -> Result<Value, String> {
         loop {
             let decoded = self.decoder.decode(&self.buffer[self.waits.clone()]);
@@ -154,12 +154,12 @@ impl Peer {
         }
     }
 
-    /// Whether the server has closed the connection, though it owed no answer.
+    /// Whether the server has closed the connection. Valid only while no reply is outstanding.
     pub(super) fn is_closed(&self) -> bool {
         self.wire.is_closed()
     }
 
-    /// An error that the server answered, for people.
+    /// Formats an error reply for display.
     pub(super) fn refused(&self, text: &str) -> String {
         format!("{}: {}", self.place, text.strip_prefix("ERR ").unwrap_or(text))
     }
@@ -175,7 +175,7 @@ impl Peer {
         format!("{}: {why}", self.place)
     }
 
-    /// What is left of the conversation, with what has come already.
+    /// Returns the raw connection and the unparsed input.
     pub(super) fn into_wire(self) -> (Wire, Vec<u8>) {
         (self.wire, self.buffer[self.waits].to_vec())
     }

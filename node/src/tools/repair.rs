@@ -1,9 +1,9 @@
-//! `cairn repair`: a log that a start refuses, beside pools that are sound; or an operation at which a shard is
-//! stuck.
+//! `cairn repair`: salvages a log that startup rejects if the pools are intact, or skips an
+//! operation on which a shard is stuck.
 //!
-//! Damage is never cut off by itself: what lay there may have been acknowledged. Here an operator sees
-//! what can be kept and what cannot, and says that he goes on with it. The damaged log stays beside the
-//! new one.
+//! A corrupt log is never truncated automatically, since it may hold acknowledged writes. This tool
+//! shows what can be kept, and the operator accepts the loss explicitly. The corrupt log is kept
+//! next to the new one.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,15 +29,15 @@ use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{LONE_NODE, Pairing, boot_id, pairing};
 use crate::shard::stuck_note::StuckNote;
 
-/// Where a log is written, and then lies until the damaged one is out of its way.
+/// Directory names for the new log while it is written and once complete, and for the corrupt one.
 const UNFINISHED: &str = "log.unfinished";
 const REPAIRED: &str = "log.repaired";
 const DAMAGED: &str = "log.damaged";
 
-/// Shows what can be kept of a damaged log, and keeps that if it is told to.
+/// Shows what can be salvaged from a corrupt log, and does so with `--accept-loss`.
 ///
 /// # Errors
-/// Why nothing can be done, and what to do instead.
+/// Repair is impossible; the message names an alternative.
 pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     let place = Files::find(&args.dir)?;
     if let Some(verdict) = give_up_operations(&place, args.accept_loss)? {
@@ -72,7 +72,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
         tell(&salvage, &pool.state)?;
         kept.push(salvage);
     }
-    // They are the log's, whichever shard lost what lay there.
+    // Holes belong to the shared log, so report them once.
     kept.first().into_iter().for_each(tell_holes);
     let node = owes_nobody(&args.dir, &pools)?;
     if !args.accept_loss {
@@ -87,8 +87,9 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     Ok(Verdict::Clean)
 }
 
-/// Shows the operations at which shards are stuck, and gives them up if it is told to. None if there are none. The
-/// node may be running: it only reads the notes.
+/// Shows the operations on which shards are stuck, and with `accept_loss` marks them to be skipped.
+/// Returns `None` if there are none. Safe while the node runs, since it only reads the marker
+/// files.
 fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict>, String> {
     let mut verdict = None;
     for (shard, path) in place.pools() {
@@ -119,7 +120,7 @@ fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict
     Ok(verdict)
 }
 
-/// Has a service be able to open what root has written for it.
+/// When run as root, gives the new files to the directory's owner.
 fn give_to_owner(dir: &Path) -> Result<(), String> {
     match Owner::of(dir).filter(|_| is_root_here()) {
         Some(owner) => owner.take(dir).map_err(|error| {
@@ -129,14 +130,14 @@ fn give_to_owner(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// The pool of a shard: what its log goes on from.
+/// A shard's pool state, from which its log continues.
 struct Pool {
     shard: ShardId,
     state: Superblock,
 }
 
 impl Pool {
-    /// That at `path`, if it is sound.
+    /// Reads the pool at `path`, failing if it is corrupt.
     fn sound(shard: ShardId, path: PathBuf) -> Result<Pool, String> {
         let (bar, mut progress) = progress_bar(false, "keys");
         let report = check_file(&path, false, &mut progress);
@@ -160,7 +161,7 @@ impl Pool {
     }
 }
 
-/// Why a start would refuse the log, if it would.
+/// Returns why startup would reject the log, if it would.
 fn what_is_wrong(place: &Files, pools: &[Pool]) -> Result<Option<String>, String> {
     if !place.has_log {
         return Ok(Some(format!("the log {} is missing", place.log.display())));
@@ -189,7 +190,7 @@ fn what_is_wrong(place: &Files, pools: &[Pool]) -> Result<Option<String>, String
     }))
 }
 
-/// Says what would be kept, and what is lost.
+/// Prints what would be kept and what is lost.
 fn tell(salvage: &Salvage, pool: &Superblock) -> Result<(), String> {
     let (index, last) = (pool.applied.1, salvage.last());
     let time = |entry: EntryRef<'_>| {
@@ -223,7 +224,7 @@ fn tell_holes(salvage: &Salvage) {
     }
 }
 
-/// The node whose data these are, if no other counts on what it had.
+/// Returns the node's id. Fails if other members rely on its log.
 fn owes_nobody(dir: &Path, pools: &[Pool]) -> Result<NodeId, String> {
     let Some(file) = IdentityFile::find(dir)? else { return Ok(LONE_NODE) };
     let node = file.identity.node;
@@ -239,7 +240,7 @@ fn owes_nobody(dir: &Path, pools: &[Pool]) -> Result<NodeId, String> {
     ))
 }
 
-/// Writes the new log, under a name that says that it is whole once it is.
+/// Writes the new log, and renames it once it is complete.
 fn write(dir: &Path, kept: Vec<Salvage>, node: NodeId) -> Result<(), String> {
     let unfinished = dir.join(UNFINISHED);
     for old in [&unfinished, &dir.join(REPAIRED)] {
@@ -252,7 +253,7 @@ fn write(dir: &Path, kept: Vec<Salvage>, node: NodeId) -> Result<(), String> {
     }
     let with_vote = kept.into_iter().map(|salvage| {
         let vote = salvage.vote.as_deref().and_then(Vote::decode);
-        // No term may be used again that an entry has.
+        // A term that appears in an entry must not be reused.
         let term: Term = vote.map_or(salvage.term, |vote| vote.term.max(salvage.term));
         let node = vote.map_or(node, |vote| vote.node);
         let vote = Vote { term, node, committed: false, boot_id: boot_id() };
@@ -263,12 +264,12 @@ fn write(dir: &Path, kept: Vec<Salvage>, node: NodeId) -> Result<(), String> {
     Salvage::write(&with_vote.collect::<Vec<_>>(), &options).map_err(|error| error.to_string())?;
     rename(&unfinished.join("log"), &dir.join(REPAIRED))?;
     sync(dir)?;
-    // Empty by now; left there it does no harm.
+    // The directory is empty now, and harmless if it stays.
     let _ = fs::remove_dir(&unfinished);
     Ok(())
 }
 
-/// Moves the damaged log out of the way; says where it is.
+/// Moves the corrupt log aside and returns a message with its location.
 fn set_aside(dir: &Path, place: &Files) -> Result<String, String> {
     if !place.has_log {
         return Ok(String::new());

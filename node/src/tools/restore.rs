@@ -1,8 +1,8 @@
-//! `cairn restore`: a new node's directory of a backup.
+//! `cairn restore`: creates a node's directory from a backup.
 //!
-//! What it makes is a lone node's, or the first member's of a new cluster: with pools, a log and a
-//! membership of its own, so that it is a stranger to the cluster that the backup was taken of. Until
-//! all of it is there the directory says that it is not, and no node starts on it.
+//! The result is a standalone node or the first member of a new cluster. It has its own pools, log
+//! and membership, independent of the source cluster. The directory is marked as unfinished until
+//! the restore completes, and no node starts on it before that.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -24,10 +24,10 @@ use crate::shard::convert_standalone::settle;
 use crate::shard::pool_file::{PoolFile, PoolLocation};
 use crate::shard::recovery::{LONE_NODE, RESTORED, pool_path};
 
-/// Restores a backup, or verifies it.
+/// Restores or verifies a backup.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// The operation failed; the message gives the cause and a remedy.
 pub fn restore(args: &RestoreArgs) -> Result<(), String> {
     let name =
         args.from.as_ref().map_or("standard input".to_owned(), |path| path.display().to_string());
@@ -73,7 +73,7 @@ fn unopened(name: &str, error: &io::Error) -> String {
     }
 }
 
-/// What went wrong: the backup, or what was to be made of it.
+/// An error in reading the backup, or in writing its contents.
 pub(super) enum Failed {
     Backup(BackupError),
     Other(String),
@@ -95,7 +95,7 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     let (dir, head, is_spread) = (&args.dir, backup.head(), backup.about().shards > 0);
     let limit_bytes = match (args.memory, head.limit_bytes()) {
         (Some(given), _) => given,
-        // Each shard's limit is its own, and the node shares its memory out anew.
+        // Limits are per shard, and the node redistributes its memory at startup.
         _ if is_spread => backup.about().live_bytes.max(MEMORY_MIN),
         (None, 0) => head.pool_bytes().max(MEMORY_MIN),
         (None, limit) => limit,
@@ -107,12 +107,12 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     claim(dir)?;
     let made = make(backup, args, limit_bytes);
     if made.is_err() {
-        // Whoever finds it unfinished all the same does that again.
+        // If this fails, the next restore cleans up.
         let _ = clear(dir);
     }
     made?;
     match owner {
-        // The service that the directory is for could not open what root has made in it.
+        // The service user could not open files that root created.
         Some(owner) if !owner.is_root() => owner.take(dir).map_err(|error| {
             format!("{} was restored, and cannot be given to its owner: {error}", dir.display())
         })?,
@@ -126,7 +126,8 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     Ok(())
 }
 
-/// Blocks take up to a tenth more than the limit counts for them: what filled a limit fits in it again.
+/// Allows 10% over the limit, since blocks take up to that much more than the limit counts. A full
+/// node then restores under the same limit.
 fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
     if live_bytes <= limit_bytes / 10 * 11 {
         return Ok(());
@@ -135,7 +136,7 @@ fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
     Err(format!("the data take {live}, and --memory is {limit}: give it more"))
 }
 
-/// Has the directory say that a restore into it has begun, if nothing else is there.
+/// Checks that the directory is empty and marks it as an unfinished restore.
 fn claim(dir: &Path) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", dir.display());
     if identity::is_unfinished(dir) {
@@ -143,7 +144,7 @@ fn claim(dir: &Path) -> Result<(), String> {
     }
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
-        // The second is at the root of every ext4.
+        // Every ext4 root has `lost+found`.
         if ![LOCK_FILE, "lost+found"].iter().any(|own| name == *own) {
             return Err(format!(
                 "{} is not empty, it has {}: a backup is restored into a directory of its own",
@@ -155,7 +156,7 @@ fn claim(dir: &Path) -> Result<(), String> {
     identity::mark_unfinished(dir).map_err(failed)
 }
 
-/// Removes what an unfinished restore has left, and last what says that there was one.
+/// Removes the leftovers of an unfinished restore, with the marker last.
 fn clear(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -195,7 +196,7 @@ fn make<R: Read>(
     Ok(done?)
 }
 
-/// Makes the files of a backup's artifacts in a tier.
+/// Restores a backup's artifacts into a tier.
 fn put_artifacts<R: Read>(backup: &mut BackupReader<R>, tier: &Path) -> Result<(), Failed> {
     let (unfinished, mut open) = (shelf::unfinished_in(tier), None);
     backup.read_artifacts(|artifact, offset, piece| {
@@ -220,7 +221,7 @@ fn put_artifacts<R: Read>(backup: &mut BackupReader<R>, tier: &Path) -> Result<(
     })
 }
 
-/// Makes pools in `dir` of a backup's.
+/// Restores a backup's pools into `dir`.
 pub(super) fn put_pools<R: Read>(
     backup: &mut BackupReader<R>,
     dir: &Path,
@@ -243,7 +244,7 @@ fn put_pool<R: Read>(
 ) -> Result<(), Failed> {
     let shown = |error: TransferError| Failed::Other(in_words(&error));
     let options = PoolOptions {
-        // A pool may be longer than its data need, and gives that back once it runs.
+        // A pool may be larger than its data needs; it shrinks once the node runs.
         capacity_bytes: u64::MAX,
         new_hash_key: [0; 2],
         new_uuid: entropy::random_16(),
@@ -254,7 +255,7 @@ fn put_pool<R: Read>(
     Ok(home.put(import.finish(&mut |_, _| {}).map_err(shown)?)?)
 }
 
-/// A transfer's errors speak of a peer, and here is none.
+/// Rewords a transfer error, whose usual text refers to a peer.
 fn in_words(error: &TransferError) -> String {
     match error {
         TransferError::DiskFull { need_bytes, have_bytes, path } => format!(

@@ -10,7 +10,8 @@ use super::peer::Peer;
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// Asks for a snapshot. Returns its bytes, which end early if the connection breaks, and their full number.
+/// Requests a snapshot. Returns a reader, which ends early if the connection breaks, and the
+/// expected length.
 ///
 /// # Errors
 /// The server refuses, or does not answer.

@@ -182,7 +182,7 @@ pub fn may_see_tenants(user: &User) -> bool {
 
 /// Whether a user may see the name and size of any key.
 pub fn may_see_keys(user: &User) -> bool {
-    // Stands in for all keys, since no ACL pattern can name a NUL.
+    // A NUL key stands in for all keys.
     let asked: [&[u8]; 3] = [b"MEMORY", b"USAGE", b"\0"];
     may(user, CommandId::Scan)
         && user.home().is_none()

@@ -119,8 +119,9 @@ pub async fn send_clients_away(shared: &Shared) -> bool {
     has_waited
 }
 
-/// A notice on any connection makes redis-py connect its whole pool anew, and a worker of Celery then waits for ever on
-/// the connection that had subscribed. The node cannot tell pools apart, so it goes by the client's host.
+/// A notice on any connection makes redis-py reconnect its whole pool, and a Celery worker then
+/// blocks forever on the connection that had subscribed. The node cannot distinguish pools, so it
+/// groups connections by client host.
 fn hosts_of_subscribers(shared: &Shared) -> BTreeSet<IpAddr> {
     let mut clients = shared.clients.all();
     clients.retain(|client| client.class() == Class::PubSub && wanted_endpoint(client).is_some());

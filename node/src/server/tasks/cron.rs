@@ -80,7 +80,7 @@ pub fn keep_memory(shared: &Shared, stats: &Stats) {
     }
 }
 
-/// Notes the sizes of the tenants that are connected and of some others, and forgets those that were deleted.
+/// Updates the data size of connected tenants and of a batch of others, and drops deleted tenants.
 fn look_at_tenants(shared: &Shared, settings: &Settings) {
     let others = shared.accounts.next_some(ACCOUNTS_AT_ONCE);
     for account in shared.accounts.active().iter().chain(&others) {
@@ -116,7 +116,7 @@ fn judge(client: &Client, settings: &Settings, now: Instant) -> Verdict {
     if over_soft || is_crowded || past(settings.output_stall_seconds, stalled_ms) {
         return Verdict::TakesNothing;
     }
-    // Who subscribes has nothing to say.
+    // Subscribers are exempt from the idle timeout.
     let may_idle = stalled_ms > 0 || client.class() == Class::PubSub;
     if !may_idle && past(settings.timeout_seconds, client.idle_ms(now)) {
         return Verdict::Idle;

@@ -1,4 +1,4 @@
-//! Ports that follow from the clients' unless they are given: that of the console, the direct one, and Sentinel's.
+//! Ports that default to an offset from the client port: HTTP, direct and Sentinel.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -8,19 +8,19 @@ use socket2::Socket;
 use crate::ops::config::{DIRECT_PORT_OFFSET, DerivedPort, HTTP_PORT_OFFSET, Settings};
 use crate::server::tasks::listener::{bind, is_not_there, listen};
 
-/// What a port is for.
+/// Describes one derived port.
 #[derive(Clone, Copy, Debug)]
 pub struct Purpose {
-    /// The option that gives it.
+    /// The option that sets it.
     option: &'static str,
-    /// How far it is above the clients' port.
+    /// The offset from the client port.
     offset: u16,
-    /// What the log says there is none of.
+    /// Log text for running without the port.
     lacking: &'static str,
-    /// What cannot be done if it was given and cannot be had.
+    /// Error text for failing to bind an explicit port.
     doing: &'static str,
     choice: fn(&Settings) -> DerivedPort,
-    /// The addresses, and those of them that need not be there.
+    /// Returns all bind addresses, and the optional ones.
     addresses: fn(&Settings) -> (&[IpAddr], &[IpAddr]),
 }
 
@@ -54,21 +54,21 @@ pub const SENTINEL: Purpose = Purpose {
     ..DIRECT
 };
 
-/// Addresses that were taken; nobody can connect yet.
+/// Sockets that are bound but not yet listening.
 #[derive(Debug)]
 pub struct Bound {
     purpose: Purpose,
     sockets: Vec<Socket>,
-    /// The port was asked for: without it the node does not start.
+    /// The port was set explicitly, so a failure aborts startup.
     is_given: bool,
 }
 
 impl Bound {
-    /// Takes the addresses. A port that nobody asked for, and that another server has, is left to it: a
-    /// node that served its clients yesterday must not stay down today for want of a console.
+    /// Binds the addresses. A default port that is in use is skipped, so that a node does not fail
+    /// to start merely for lack of a console.
     ///
     /// # Errors
-    /// What cannot be had, with a word on what to do.
+    /// An address cannot be bound. The message includes a remedy.
     pub fn take(purpose: Purpose, settings: &Settings) -> Result<Bound, String> {
         let clients = settings.client_port();
         let nothing = Bound { purpose, sockets: Vec::new(), is_given: false };
@@ -125,10 +125,10 @@ impl Bound {
         address.as_socket().map(|address| address.port())
     }
 
-    /// Has others connect.
+    /// Starts listening.
     ///
     /// # Errors
-    /// As [`Bound::take`]: another server may have begun to listen there since.
+    /// As [`Bound::take`]: another server may have started listening there since.
     pub fn listen(self, backlog: u32) -> Result<Vec<TcpListener>, String> {
         let mut listeners = Vec::new();
         for socket in self.sockets {
@@ -147,7 +147,7 @@ impl Bound {
 }
 
 impl Purpose {
-    /// Whether the node goes on without such a port.
+    /// Handles a bind failure: only warns if a default port is in use, and fails otherwise.
     fn go_without(
         &self,
         error: &std::io::Error,
@@ -182,7 +182,7 @@ mod tests {
     // Promise: monitoring.md#access
     #[test]
     fn a_port_that_is_taken_is_an_error_only_if_it_was_asked_for() {
-        // Below what the kernel gives out by itself.
+        // Below the ephemeral port range.
         let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
         let port = (23_000..23_900).find(free).expect("a free port");
         let mut settings = Settings { port: port - HTTP_PORT_OFFSET, ..Settings::defaults() };

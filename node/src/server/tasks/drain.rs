@@ -1,5 +1,5 @@
-//! The last of the clients when a node stops: what was received is answered, and nobody who takes nothing, or
-//! waits for what may never come, holds up the others for long.
+//! Drains connections at shutdown. Received requests are answered, with timeouts for clients that
+//! do not read or whose commands do not finish.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use crate::ops::{clock, host};
 use crate::server::Shared;
 use crate::server::clients::registry::Client;
 
-/// For so long a client may take nothing of its replies.
+/// How long a client may go without reading its replies.
 const UNTAKEN: Duration = Duration::from_secs(1);
-/// For so long it may wait for an answer: a majority may be gone, or a script never end.
+/// How long a client may wait for a reply; the majority may be gone, or a script may never end.
 const UNANSWERED: Duration = Duration::from_secs(2);
-/// For so long it may take replies at all.
+/// Overall limit for draining.
 const LONGEST: Duration = Duration::from_secs(5);
-/// Between two looks at who is left. A connection that was closed ends by itself until the next.
+/// Interval between checks. A killed connection has until the next one to exit before it is
+/// aborted.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Waits for the io threads, which end with their last connection.
@@ -33,7 +34,7 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
         }
         if now - looked >= LOOK {
             looked = now;
-            // Those that waited behind the last one.
+            // Also stop scripts that were queued behind the last one.
             here.iter().for_each(|shard| shard.replica().end_script());
             let clients = shared.clients.all();
             note_takers(&clients, &mut sent, now);
@@ -56,8 +57,9 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
     }
 }
 
-/// Notes who has taken something since the last look, when `sent` was on its way to them. The kernel asks for more
-/// only once a third of what it holds is taken, and that may be megabytes.
+/// Detects read progress by comparing the kernel's send queues with the last values in `sent`.
+/// Writability is too coarse: it returns only after a third of the buffer, possibly megabytes, has
+/// drained.
 fn note_takers(clients: &[Arc<Client>], sent: &mut BTreeMap<u64, u64>, now: Instant) {
     if clients.iter().all(|client| client.waiting_bytes() == 0) {
         return;

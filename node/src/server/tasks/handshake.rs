@@ -1,8 +1,8 @@
-//! The handshakes of clients that speak TLS, on a thread of their own: each takes up to a millisecond of
-//! processor time, for which neither whoever accepts nor a client that is served may wait.
+//! TLS handshakes, on a dedicated thread: each takes up to a millisecond of CPU time, which must
+//! not delay the acceptor or established clients.
 //!
-//! They are bounded in time and number. When there are too many, the oldest goes: who has been silent for
-//! longest is least likely to be a client.
+//! Handshakes are limited in duration and number. At the limit the oldest is dropped, as the least
+//! likely to be a real client.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -30,17 +30,17 @@ use crate::server::connection::thread::Accepted;
 use crate::server::net::certificate::Certificate;
 use crate::server::net::stream::Tried;
 
-/// Handshakes at once, each a socket.
+/// Maximum concurrent handshakes, each holding a socket.
 pub const HANDSHAKES_MAX: usize = 1024;
-/// How long one may take, the client's way included.
+/// Timeout for a handshake, including network delays.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client that was refused may take to hear it.
+/// How long to linger so that a rejected client receives the error.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// What it may still send meanwhile.
+/// Maximum input discarded while lingering.
 const FAREWELL_BYTES: u64 = 64 << 10;
-/// Between two looks at the files of the certificate.
+/// Interval between checks of the certificate files.
 const LOOK: Duration = Duration::from_secs(20);
-/// Between two lines of the log about clients that were refused.
+/// Minimum interval between log lines about rejected clients.
 const SAY: Duration = Duration::from_secs(1);
 /// The first byte of a connection under TLS: a handshake (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
@@ -51,7 +51,7 @@ port without\r\n";
 
 type Arrival = (std::net::TcpStream, SocketAddr);
 
-/// The thread that does them.
+/// The handshake thread.
 #[derive(Debug)]
 pub struct Handshakes {
     sender: Sender<Arrival>,
@@ -59,17 +59,17 @@ pub struct Handshakes {
 }
 
 impl Handshakes {
-    /// Starts it. Clients go on to `dealer`, whose statistics are `stats`.
+    /// Starts the thread. Established connections go to `dealer`, which records into `stats`.
     ///
     /// # Errors
-    /// When the system refuses a thread or its runtime.
+    /// The thread or its runtime cannot be created.
     pub fn start(
         dealer: Dealer,
         shared: Arc<Shared>,
         certificate: Arc<Certificate>,
         stats: Arc<Stats>,
     ) -> io::Result<Handshakes> {
-        // While the thread is busy others wait where the kernel holds them.
+        // Backpressure: while the thread is busy, connections wait in the listen backlog.
         let (sender, arrivals) = channel(1);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let work = move || {
@@ -81,12 +81,12 @@ impl Handshakes {
         Ok(Handshakes { sender, thread })
     }
 
-    /// The way to it.
+    /// Returns a handle for submitting connections.
     pub fn shaking(&self) -> Shaking {
         Shaking(self.sender.clone())
     }
 
-    /// Ends it, and the handshakes that are not done.
+    /// Stops the thread and drops unfinished handshakes.
     pub fn finish(self) {
         drop(self.sender);
         // If it panicked there is nothing left to wait for.
@@ -94,35 +94,35 @@ impl Handshakes {
     }
 }
 
-/// Hands connections to the thread of handshakes.
+/// Submits connections to the handshake thread.
 #[derive(Debug)]
 pub struct Shaking(Sender<Arrival>);
 
 impl Shaking {
-    /// Waits until it takes one more.
+    /// Submits a connection, waiting for queue capacity.
     pub(crate) async fn take(&self, stream: std::net::TcpStream, address: SocketAddr) {
         // Without the thread the node is stopping.
         let _ = self.0.send((stream, address)).await;
     }
 }
 
-/// What all handshakes share.
+/// State shared by all handshakes.
 struct Host {
     dealer: Dealer,
     shared: Arc<Shared>,
     certificate: Arc<Certificate>,
     stats: Arc<Stats>,
-    /// When the log last said that a client was refused.
+    /// When a rejection was last logged.
     said: Cell<Option<Instant>>,
 }
 
-/// Why there is no client under TLS.
+/// Why a handshake failed.
 enum Failure {
-    /// It went, or never said anything: a probe of a load balancer, or of a port.
+    /// The peer disconnected, as load balancer probes and port scans do.
     Gone,
-    /// It speaks without TLS.
+    /// The client sent plaintext.
     Plain,
-    /// They did not agree.
+    /// TLS negotiation failed.
     Refused(String),
 }
 
@@ -173,7 +173,7 @@ impl Host {
     async fn meet(&self, stream: std::net::TcpStream, address: SocketAddr) {
         let Ok(socket) = TcpStream::from_std(stream) else { return };
         let Ok(mut session) = ServerConnection::new(self.certificate.config()) else { return };
-        // Without it a handshake takes longer.
+        // A failure only makes the handshake slower.
         let _ = socket.set_nodelay(true);
         match timeout(HANDSHAKE_TIMEOUT, agree(&socket, &mut session)).await {
             Ok(Ok(())) => match self.dealer.admit(&socket, address) {
@@ -205,8 +205,8 @@ impl Host {
         }
     }
 
-    /// Counts a client that is refused and says why, once a second at most: whoever tries again and again
-    /// must not fill the log.
+    /// Counts a rejected client and logs the reason, at most once a second so that retries cannot
+    /// flood the log.
     fn refuse(&self, address: SocketAddr, why: &str) {
         self.stats.count(Counter::rejected_connections, 1);
         let now = clock::now();
@@ -217,15 +217,15 @@ impl Host {
     }
 }
 
-/// Closes a socket once the client has had time to hear why: one that is closed with bytes unread takes
-/// back what it sent.
+/// Lingers before closing: closing with unread input resets the connection, which can discard the
+/// error just sent.
 async fn part(socket: TcpStream) {
     let _ = SockRef::from(&socket).shutdown(Shutdown::Write);
     let mut rest = socket.take(FAREWELL_BYTES);
     let _ = timeout(FAREWELL_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
 }
 
-/// Goes through a handshake to its end.
+/// Drives a handshake to completion.
 async fn agree(socket: &TcpStream, session: &mut ServerConnection) -> Result<(), Failure> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
@@ -261,7 +261,7 @@ fn would_block(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::WouldBlock { Ok(()) } else { Err(error) }
 }
 
-/// For whoever has to find out why a client does not come through.
+/// Explains a TLS error for the operator.
 fn reason(error: &rustls::Error) -> String {
     use AlertDescription as Alert;
     match error {

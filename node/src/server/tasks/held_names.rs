@@ -1,4 +1,5 @@
-//! Keeps the names whose numbers this node's connections hold, also while their databases are empty.
+//! Keeps alive the database names that this node's connections have resolved, even while those
+//! databases are empty.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::routing::names::TRUSTED;
 use crate::routing::several::{Asker, NameQuestion};
 use crate::server::Shared;
 
-/// Does so for ever.
+/// Renews the names periodically, forever.
 pub async fn keep(shared: &Shared, stats: &Stats) {
     let asker = Asker {
         shards: &shared.shards,
@@ -32,7 +33,8 @@ pub async fn keep(shared: &Shared, stats: &Stats) {
         let answers = held.into_iter().zip(asker.find_numbers(&questions).await);
         let gone: BTreeSet<u64> =
             answers.filter(|(_, it)| *it == Ok(None)).map(|(db, _)| db).collect();
-        // The node was cut off for minutes. A client that connects again gets the name's new number.
+        // A name expires only if the node was partitioned for minutes. A reconnecting client gets
+        // its new number.
         for client in shared.clients.all().iter().filter(|_| !gone.is_empty()) {
             if !client.named_families().is_disjoint(&gone) {
                 tracing::warn!(

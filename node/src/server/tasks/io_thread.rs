@@ -22,7 +22,7 @@ use crate::server::connection::thread::{Accepted, Arrival, Thread};
 use crate::server::net::stream::Stream;
 use crate::transport::quic::take_shortcuts;
 
-/// How often a thread looks up for nothing, at least.
+/// Maximum interval between an idle thread's wakeups.
 const TICK: Duration = Duration::from_secs(1);
 
 /// A running thread.
@@ -35,10 +35,10 @@ pub struct IoThread {
 }
 
 impl IoThread {
-    /// Starts the thread with number `number`.
+    /// Starts I/O thread `number`.
     ///
     /// # Errors
-    /// When the system refuses a thread or its runtime.
+    /// The thread or its runtime cannot be created.
     pub fn start(number: usize, shared: Arc<Shared>) -> std::io::Result<IoThread> {
         let (sender, receiver) = unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -68,17 +68,16 @@ impl IoThread {
         self.sender.send(arrival).is_ok()
     }
 
-    /// Tells the thread that nothing more comes; it ends when its connections have. The handle
-    /// tells when.
+    /// Stops sending connections to the thread, which exits after its last one. Returns its join
+    /// handle.
     pub fn finish(self) -> JoinHandle<()> {
         drop(self.sender);
         self.handle
     }
 }
 
-/// Keeps a timer that is due soon. tokio wakes the thread, by a system call and a turn of its loop for
-/// nothing, for each new timer that is due before all others. Without this one that would be so for
-/// every write of a cluster's client, since each has a time limit.
+/// Keeps a near timer pending. tokio wakes the thread with a system call whenever a new timer
+/// becomes the earliest; without this one, the timeout of every cluster write would do so.
 async fn keep_a_timer(thread: Rc<Thread>) {
     loop {
         tokio::time::sleep(TICK).await;

@@ -1,9 +1,9 @@
-//! The io threads of a node: how many of them serve, and who gets which connection.
+//! The I/O thread pool: how many threads are active, and which gets each connection.
 //!
-//! The more connections a thread finds ready when it wakes, the fewer system calls each request costs: two threads
-//! take a quarter more processor time than one for 50 clients that wait for every reply. So a node begins with one.
-//! It takes more while those that serve are busy all the time and processors are idle, and gives them up again.
-//! Connections move between two of their requests.
+//! The more connections are ready per wakeup, the fewer system calls each request costs: with 50
+//! unpipelined clients, two threads use a quarter more CPU time than one. A node therefore starts
+//! with one thread, adds more while all are saturated and cores are idle, and scales down again.
+//! Connections move between requests.
 
 use std::io;
 use std::sync::Arc;
@@ -18,57 +18,57 @@ use crate::ops::{clock, host};
 use crate::server::Shared;
 use crate::server::connection::thread::Arrival;
 
-/// Between two looks at how busy they are.
+/// Interval between load samples.
 const LOOK: Duration = Duration::from_millis(400);
-/// Looks in a row that must find fewer threads enough.
+/// Consecutive samples required to scale down.
 const LOOKS_FOR_FEWER: u32 = 5;
-/// The part of the time from which a thread counts as busy all the time.
+/// Utilization at which a thread counts as saturated.
 const FULL: f64 = 0.9;
-/// The part of the time that the threads may be busy if there were fewer of them.
+/// Maximum utilization after scaling down.
 const COMFORTABLE: f64 = 0.6;
-/// Idle processors that another thread needs. Clients on the same machine leave less: more threads would only
-/// take their processor time.
+/// Idle cores required to add a thread. Co-located clients leave less, and more threads would only
+/// compete with them.
 const FREE: f64 = 0.65;
-/// So few idle processors that threads wait for each other.
+/// Below this many idle cores, threads compete for CPU time.
 const SCARCE: f64 = 0.1;
 
 /// The threads that serve connections.
 #[derive(Debug, Default)]
 pub struct IoThreads {
     threads: RwLock<Vec<IoThread>>,
-    /// The first so many get connections; the others have given theirs away.
+    /// Number of active threads, counted from the first. The rest get no connections.
     serving: AtomicUsize,
-    /// How often that has changed.
+    /// Incremented whenever `serving` is set.
     version: AtomicU64,
-    /// The turn of the next new connection.
+    /// Round-robin counter for new connections.
     next: AtomicUsize,
     look: Mutex<Look>,
 }
 
-/// The state of the threads at the last look.
+/// The last load sample and the scaling state.
 #[derive(Debug, Default)]
 struct Look {
     at: Option<Instant>,
     /// Processor time that each thread had used.
     used: Vec<Duration>,
-    /// Time that processors had been idle, if somebody asked.
+    /// Total CPU idle time, if it was sampled.
     idle: Option<Duration>,
-    /// Looks in a row that found fewer threads enough, and how many would have been for all of them.
+    /// Consecutive samples that allowed scaling down, and the highest thread count among them.
     fewer: (u32, usize),
-    /// The system has refused to start more than these.
+    /// A thread count that could not be started.
     refused: Option<usize>,
 }
 
 impl IoThreads {
-    /// Starts those that serve from the beginning.
+    /// Starts the initial threads.
     ///
     /// # Errors
-    /// When the system refuses a thread or its runtime.
+    /// A thread or its runtime cannot be created.
     pub fn start(&self, shared: &Arc<Shared>) -> io::Result<()> {
         self.serve_with(shared.config.get().io_threads.unwrap_or(1), shared)
     }
 
-    /// Has as many serve as suits. To be called again and again.
+    /// Adjusts the number of active threads. Called periodically.
     pub fn keep_up(&self, shared: &Arc<Shared>) {
         let mut look = self.look.lock();
         let serving = self.serving();
@@ -99,32 +99,33 @@ impl IoThreads {
         Ok(())
     }
 
-    /// How many serve.
+    /// Returns the number of active threads.
     pub fn serving(&self) -> usize {
         self.serving.load(Ordering::Relaxed)
     }
 
-    /// Changes whenever connections are to find a place anew.
+    /// Changes whenever connections must be rebalanced.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Gives a new connection to the thread whose turn it is.
+    /// Assigns a new connection round-robin.
     pub(crate) fn deal(&self, arrival: Arrival) {
         let number = self.next.fetch_add(1, Ordering::Relaxed) % self.serving().max(1);
         // Without threads the node is stopping.
         self.give(number, || Some(arrival));
     }
 
-    /// Gives a thread the connection that `leave` makes ready, if there is such a thread (still).
+    /// Sends the connection produced by `leave` to thread `number`, if that thread still exists.
     pub(crate) fn give(&self, number: usize, leave: impl FnOnce() -> Option<Arrival>) {
         if let Some(thread) = self.threads.read().get(number) {
             leave().map(|arrival| thread.give(arrival));
         }
     }
 
-    /// Tells all of them that nothing more comes: they end when their connections have. The handles tell when.
+    /// Stops assigning connections, so that each thread exits after its last one. Returns the join
+    /// handles.
     pub fn finish(&self) -> Vec<JoinHandle<()>> {
         let threads = std::mem::take(&mut *self.threads.write());
         threads.into_iter().map(IoThread::finish).collect()
@@ -132,7 +133,7 @@ impl IoThreads {
 }
 
 impl Look {
-    /// Looks again, if it is time; says how many threads should serve.
+    /// Takes a sample if one is due, and returns the desired thread count if there is a decision.
     fn again(&mut self, serving: usize, threads: &[IoThread]) -> Option<usize> {
         let now = clock::now();
         let since = self.at.map_or(Duration::MAX, |at| now.duration_since(at));
@@ -146,7 +147,7 @@ impl Look {
             self.used.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).sum();
         let busy = spent.as_secs_f64() / since.as_secs_f64();
         if is_first || serving == 1 && busy < FULL {
-            // Idle processors do not matter then, and are not asked for.
+            // Idle time is irrelevant here, so skip reading it.
             self.idle = None;
             return None;
         }
@@ -169,7 +170,8 @@ impl Look {
     }
 }
 
-/// How many threads suit, where `serving` have used the time of `busy` processors, and `idle` had nothing to do.
+/// Returns the desired thread count, given that `serving` threads used `busy` cores while `idle`
+/// cores were free.
 fn fitting(serving: usize, busy: f64, idle: f64) -> usize {
     if busy >= FULL * serving as f64 {
         return if idle < FREE {

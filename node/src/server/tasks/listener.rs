@@ -1,4 +1,5 @@
-//! Accepting: binds, refuses whom it must, deals the rest to the io threads; under TLS after the handshake.
+//! Listeners: binding, admission control, and dispatch to the I/O threads (after the handshake, for
+//! TLS).
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -31,11 +32,11 @@ Alternatively restart the server with the '--protected-mode no' option. 3) Set u
 password for the default user. NOTE: You only need to do one of the above things in order for the \
 server to start accepting connections from the outside.\r\n";
 
-/// Takes one address; nobody can connect yet. An IPv6 socket takes no IPv4 connections, so that `::`
-/// and `0.0.0.0` can be bound beside each other.
+/// Binds an address without listening. IPv6 sockets are IPv6-only, so that `::` and `0.0.0.0` can
+/// both be bound.
 ///
 /// # Errors
-/// With the address in its text, when it cannot be bound.
+/// The address cannot be bound; the message names it.
 pub fn bind(address: SocketAddr) -> io::Result<Socket> {
     let bind = || {
         let domain = if address.is_ipv6() { Domain::IPV6 } else { Domain::IPV4 };
@@ -61,10 +62,10 @@ pub fn is_taken(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
-/// Has clients connect to an address that was taken.
+/// Starts listening on a bound socket.
 ///
 /// # Errors
-/// As [`bind`]: another server may have begun to listen there since.
+/// As [`bind`]: another server may have started listening there since.
 pub fn listen(socket: Socket, backlog: u32) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::from(socket);
     let address = listener.local_addr()?;
@@ -80,17 +81,17 @@ fn refusal(address: SocketAddr, error: &io::Error) -> io::Error {
         io::ErrorKind::PermissionDenied => "; ports under 1024 need a privilege",
         _ => "",
     };
-    // The system has no name for it that std knows: no IPv6 here.
+    // std has no `ErrorKind` for EAFNOSUPPORT, which means that IPv6 is unavailable.
     let no_family = error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error());
     let kind = if no_family { io::ErrorKind::Unsupported } else { error.kind() };
     io::Error::new(kind, format!("cannot listen on {address}: {error}{hint}"))
 }
 
-/// Where a connection goes that was accepted.
+/// The destination of an accepted connection.
 pub enum Next {
-    /// To a thread that serves it.
+    /// An I/O thread.
     Serve(Dealer),
-    /// To its handshake.
+    /// The TLS handshake thread.
     Shake(Shaking),
 }
 
@@ -106,7 +107,7 @@ pub async fn accept_all(listener: TcpListener, next: Next) {
     }
 }
 
-/// The same on the Unix socket. Its clients count as clients of the port who come from loopback.
+/// Accepts on the Unix socket. Its clients count as loopback clients of the TCP port.
 pub async fn accept_local(listener: UnixListener, dealer: Dealer) {
     let address = SocketAddr::from(([127, 0, 0, 1], dealer.shared.identity.port));
     loop {
@@ -125,19 +126,19 @@ pub(crate) async fn accepted<T>(outcome: io::Result<T>) -> Option<T> {
     outcome.ok()
 }
 
-/// Lets clients in and hands them to the io threads.
+/// Admits clients and dispatches them to the I/O threads.
 pub struct Dealer {
     shared: Arc<Shared>,
     stats: Arc<Stats>,
 }
 
 impl Dealer {
-    /// `stats` are those of the thread that does it.
+    /// Creates a dispatcher. `stats` belong to the thread that uses it.
     pub fn new(shared: Arc<Shared>, stats: Arc<Stats>) -> Dealer {
         Dealer { shared, stats }
     }
 
-    /// Has a connection served, or tells it why not.
+    /// Admits and dispatches a connection, or sends it the rejection.
     pub fn take(&self, mut stream: std::net::TcpStream, address: SocketAddr) {
         match self.admit(&stream, address) {
             Ok(client) => self.deal(Accepted { stream, tls: None, client }),
@@ -146,12 +147,12 @@ impl Dealer {
         }
     }
 
-    /// Hands a client on that was admitted.
+    /// Dispatches an admitted client.
     pub(crate) fn deal(&self, accepted: Accepted) {
         self.shared.io_threads.deal(Arrival::New(accepted));
     }
 
-    /// Makes a client of a connection, or says what it is to be told.
+    /// Registers a connection as a client, or returns the error reply to send.
     pub(crate) fn admit(
         &self,
         stream: &(impl AsFd + AsRawFd),
@@ -192,16 +193,17 @@ impl Dealer {
 
 /// Sets the options of a client's socket.
 pub(crate) fn tune(socket: &Socket, settings: &Settings) {
-    // Without these it works, only slower or longer.
+    // These options are best effort.
     let _ = socket.set_tcp_nodelay(true);
     if settings.tcp_keepalive_seconds > 0 {
         let _ = socket.set_tcp_keepalive(&keepalive(settings.tcp_keepalive_seconds));
     }
 }
 
-/// How a peer is probed that was silent for so long.
+/// Returns the TCP keepalive settings for an idle time of `seconds`.
 fn keepalive(seconds: u64) -> TcpKeepalive {
-    // What Linux takes; it refuses the rest, and then goes by its own two hours, or 75 s between probes.
+    // Linux rejects values outside this range and keeps its defaults (two hours, 75 s between
+    // probes).
     let seconds = seconds.clamp(1, 32_767);
     let interval = Duration::from_secs((seconds / 3).max(1));
     TcpKeepalive::new()
@@ -210,7 +212,7 @@ fn keepalive(seconds: u64) -> TcpKeepalive {
         .with_retries(3)
 }
 
-/// Whether a peer is kept out as long as clients need no password.
+/// Whether protected mode rejects a peer while no password is set.
 pub(crate) fn is_protected(settings: &Settings, peer: SocketAddr) -> bool {
     settings.protected_mode && !peer.ip().to_canonical().is_loopback()
 }

@@ -1,4 +1,4 @@
-//! What the server has a replica know of clients and options, and what it has done for one in the background.
+//! Connects each replica to the server's settings and clients, and starts its background tasks.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::shard::replica::Replica;
 /// The time limit of a tenant that this node has not heard of yet.
 const UNKNOWN_TIME_LIMIT_MS: u64 = 250;
 
-/// Has a replica go by this node's options, users and subscribers, before clients reach it.
+/// Connects a replica to this node's settings, users and subscribers, before clients can reach it.
 pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let settings = shared.config.get();
     replica.set_eviction(settings.eviction());
@@ -67,8 +67,8 @@ pub fn adopt(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     notifications::listen_to(shared, replica);
 }
 
-/// Begins what is done in the background for a replica, whichever shard it is of. What happens to its keys is told by
-/// the thread for messages ([`notifications::tell_all`]).
+/// Spawns a replica's background tasks. Its key events are delivered by the messages thread
+/// ([`notifications::tell_all`]).
 pub fn attend(shared: &Arc<Shared>, router: Arc<Router>, tasks: &mut JoinSet<()>) {
     if router.replica().shard() == ShardId::FIRST {
         tasks.spawn(acl::tenant_store::resume_deletions(Arc::clone(shared)));

@@ -5,13 +5,14 @@
 //! annotation: #TEXT\r\n
 //! ```
 //!
-//! A crash may leave the last command incomplete, or a MULTI without its EXEC. No part of either is handed on.
+//! A crash may leave the last command incomplete, or a MULTI without its EXEC. Both are discarded
+//! entirely.
 
 use std::io::{self, BufRead, Read};
 
 use cairn_protocol::number::parse_u64;
 
-/// The longest line with a count, a length or an annotation.
+/// Maximum length of a count, length or annotation line.
 const LINE_BYTES_MAX: u64 = 1024;
 
 /// A command and its arguments.
@@ -22,7 +23,7 @@ pub(super) type Command = Vec<Vec<u8>>;
 pub(super) enum AofError {
     /// The file ends within a command or a transaction.
     Truncated,
-    /// These bytes are no command.
+    /// The bytes are not a valid command.
     Corrupt,
     Io(io::Error),
 }
@@ -30,7 +31,7 @@ pub(super) enum AofError {
 pub(super) struct AofReader<R> {
     from: R,
     read_bytes: u64,
-    /// The offset behind the last complete command or transaction.
+    /// The end offset of the last complete command or transaction.
     pub(super) valid_bytes: u64,
 }
 
@@ -69,7 +70,7 @@ impl<R: BufRead> AofReader<R> {
         let mut command = Vec::new();
         for _ in 0..self.number(b'*')? {
             let (len, mut argument) = (self.number(b'$')?.saturating_add(2), Vec::new());
-            // The buffer grows with the bytes that are there, whatever the length claims.
+            // The buffer grows with the bytes read, not with the declared length.
             let read = self.from.by_ref().take(len).read_to_end(&mut argument);
             self.read_bytes += read.map_err(AofError::Io)? as u64;
             if (argument.len() as u64) < len {

@@ -1,8 +1,8 @@
-//! When keys end, while an import follows a running server.
+//! Key expiry while an import replicates from a running server.
 //!
-//! That server alone says when a key ends. A write that has not come yet may give a session more time, and a target
-//! that went by its own clock would have dropped the session before. So each deadline is put off beyond all clocks
-//! as long as writes are followed, and is put right at the end.
+//! Only the source may expire a key. A write still in transit may extend a TTL, and a target that
+//! used its own clock could already have dropped the key. So all expiry times are postponed into
+//! the far future during replication, and restored at the end.
 
 use cairn_protocol::number::{IntText, parse_u64};
 use cairn_protocol::resp::encode::push_request;
@@ -13,22 +13,23 @@ use super::target::databases_with_keys;
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
-/// By how long deadlines are put off: by more than people ever give a key.
+/// Added to each expiry time. Larger than any realistic TTL.
 const PUT_OFF_MS: u64 = 100_000_000_000_000;
-/// Later ones stay as they are: no clock gets there, and Lua cannot count beyond.
+/// Times that would reach this stay unchanged: they never pass, and Lua cannot represent them
+/// exactly.
 const END_MS: u64 = 1 << 53;
 
-/// Puts one key right, unless somebody has given it another deadline since.
+/// Restores one key's expiry time, unless a client has set a new one.
 const PUT_RIGHT: &[u8] = b"local put_off, at = tonumber(ARGV[1]), redis.call('PEXPIRETIME', KEYS[1]) \
     if at >= put_off then redis.call('PEXPIREAT', KEYS[1], string.format('%.0f', at - put_off)) end";
 
-/// A deadline of the source, as the target has it until the end.
+/// Returns the postponed form of an expiry time.
 pub(super) fn later(deadline_ms: u64) -> u64 {
     let later = deadline_ms.saturating_add(PUT_OFF_MS);
     if later < END_MS { later } else { deadline_ms }
 }
 
-/// The argument of a write that says when its key ends, and what it says once that is put off.
+/// Returns the index of a write's expiry argument, and its postponed value.
 pub(super) fn put_off(write: Argv<'_>) -> Option<(usize, IntText)> {
     let is = |at: usize, words: &[&str]| {
         let word = write.get(at).unwrap_or_default();
@@ -41,14 +42,14 @@ pub(super) fn put_off(write: Argv<'_>) -> Option<(usize, IntText)> {
     let (at, is_ms) = match () {
         () if is(0, &["SET"]) => option_from(3)?,
         () if is(0, &["GETEX"]) => option_from(2)?,
-        // Behind the keys and values, which may read like options.
+        // Skip the keys and values, which may look like options.
         () if is(0, &["MSETEX"]) => {
             let pairs = usize::try_from(parse_u64(write.get(1)?)?).ok()?;
             option_from(pairs.checked_mul(2)?.checked_add(2)?)?
         }
         () if is(0, &["PEXPIREAT", "PEXPIRE", "PSETEX"]) => (2, true),
         () if is(0, &["EXPIREAT", "EXPIRE", "SETEX"]) => (2, false),
-        // Zero is no deadline there.
+        // Zero means no TTL.
         () if is(0, &["RESTORE"]) && !is(2, &["0"]) => (2, true),
         () => return None,
     };
@@ -56,15 +57,16 @@ pub(super) fn put_off(write: Argv<'_>) -> Option<(usize, IntText)> {
     Some((at, IntText::unsigned(later(deadline.checked_mul(unit)?) / unit)))
 }
 
-/// Gives all keys of the target the deadlines that they have in the source.
+/// Restores the real expiry times of all keys in the target.
 ///
 /// # Errors
-/// The target does not answer, or refuses it.
+/// The target does not reply, or returns an error.
 pub(super) fn put_right(target: &HealthArgs) -> Result<(), String> {
     scan_keys(target, &[], put_keys_right)
 }
 
-/// Shows `each` the keys of all databases, some at a time, with their database selected. `filter` is for SCAN.
+/// Calls `each` with batches of keys from all databases, with their database selected. `filter`
+/// holds extra SCAN arguments.
 pub(super) fn scan_keys(
     target: &HealthArgs,
     filter: &[&[u8]],
@@ -100,7 +102,7 @@ fn put_keys_right(target: &mut Peer, mut keys: Vec<&[u8]>) -> Result<(), String>
     ask_all(target, requests).map(drop)
 }
 
-/// Sends requests together, and returns their replies if none is an error.
+/// Pipelines the requests and returns the replies, or the first error.
 pub(super) fn ask_all<'a>(
     target: &mut Peer,
     requests: impl Iterator<Item = Vec<&'a [u8]>>,

@@ -1,7 +1,8 @@
 //! The TTLs of hash fields while an AOF is replayed.
 //!
-//! A later command may extend or remove a TTL that has passed by now. So all expiry times are postponed during the
-//! replay and restored afterwards, as [`deadlines`](super::deadlines) does for keys. Fields need a smaller offset.
+//! A later command may extend or remove a TTL that has already passed. So all expiry times are
+//! postponed during the replay and restored afterwards, as [`deadlines`](super::deadlines) does for
+//! keys. Fields need a smaller offset.
 
 use cairn_engine::rdb::{Part, Refused, fields, newer, payload, read_value, write};
 use cairn_protocol::number::{IntText, parse_u64};
@@ -14,12 +15,12 @@ use crate::tools::peer::Peer;
 /// More than a thousand years, and half the range of a field's expiry time.
 const OFFSET_MS: u64 = 1 << 45;
 
-/// Times after the year 3084 become that year.
+/// Times after the year 3084 are clamped.
 fn later(expiry_ms: u64) -> u64 {
     expiry_ms.min(OFFSET_MS - 1) + OFFSET_MS
 }
 
-/// The argument of a write that has expiry times of fields, and its postponed form.
+/// Returns the index of the argument that holds field expiry times, and its postponed value.
 pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
     let is = |at: usize, word: &str| {
         write.get(at).is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
@@ -45,7 +46,8 @@ pub(super) fn postpone(write: Argv<'_>) -> Option<(usize, Vec<u8>)> {
     Some((at, later(parse_u64(write.get(at)?)?).to_string().into_bytes()))
 }
 
-/// The same of a payload for RESTORE; None unless it is a valid hash with such times.
+/// Postpones the field expiry times in a RESTORE payload. Returns `None` unless it is a valid hash
+/// with field TTLs.
 pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
     given.first().filter(|kind| fields::is_kind(**kind))?;
     let (kind, mut value) = payload::open_up_to(given, fields::VERSION)?.split_first()?;
@@ -68,10 +70,10 @@ pub(super) fn postpone_in_payload(given: &[u8]) -> Option<Vec<u8>> {
     Some(payload::seal(content.concat(), fields::VERSION))
 }
 
-/// Gives all fields their real expiry times. Nobody else writes to the target.
+/// Restores the real expiry times of all fields. Assumes that the target has no other writers.
 ///
 /// # Errors
-/// The target does not answer, or refuses it.
+/// The target does not reply, or returns an error.
 pub(super) fn restore(target: &HealthArgs) -> Result<(), String> {
     scan_keys(target, &[b"TYPE", b"hash"], |target, keys| {
         let names = ask_all(target, keys.iter().map(|key| vec![&b"HKEYS"[..], key]))?;

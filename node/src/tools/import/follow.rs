@@ -1,5 +1,5 @@
-//! Moving a running server: first all that it has, then what it is written, until its clients can be pointed
-//! to the target.
+//! Live migration from a running server: a full sync, then the replication stream, until clients
+//! can be switched to the target.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -25,22 +25,22 @@ use crate::ops::units::human_bytes;
 use crate::tools::peer::Peer;
 use crate::tools::remark;
 
-/// Between two looks at whether something has come, and between two questions to the source.
+/// Intervals for polling the spool, and for querying the source's offset.
 const LOOK: Duration = Duration::from_millis(100);
 const ASK: Duration = Duration::from_millis(250);
-/// The same for one that is busy, and how long it may take to answer.
+/// The query interval for a busy source, and the query timeout.
 const ASK_BUSY: Duration = Duration::from_secs(2);
 const OFFSET: Duration = Duration::from_secs(1);
-/// For how long a source that takes no writes has written none.
+/// The source counts as idle after this long without a write.
 const QUIET: Duration = Duration::from_secs(1);
-/// Requests that are sent to the target together, and their bytes.
+/// Limits of a pipelined batch, in requests and bytes.
 const BATCH_REQUESTS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Moves a running server.
+/// Migrates the data of a running server.
 ///
 /// # Errors
-/// What of it is not in the target, and what to do.
+/// The message says what is missing from the target, and how to recover.
 pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), String> {
     let progress: Arc<Progress> = Arc::default();
     hear_end(&progress);
@@ -84,7 +84,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         Follower::new(args, source, &progress, &spool, scripts)?.run(held, from)
     })();
     progress.is_ended.store(true, Ordering::Relaxed);
-    // It looks at that several times a second.
+    // The receiver polls the flag several times a second.
     let _ = receiver.join();
     let is_right = deadlines::put_right(&args.node).map_err(|why| {
         format!("{why}. Keys that should expire are kept in the target: begin again with --replace")
@@ -95,12 +95,12 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
     }
 }
 
-/// Has Ctrl-C end it in order, and a second one at once.
+/// The first Ctrl-C stops the import gracefully, a second exits immediately.
 fn hear_end(progress: &Arc<Progress>) {
     let progress = Arc::clone(progress);
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        // Without them a signal ends the process, as it does any other.
+        // Without handlers, a signal terminates the process as usual.
         let Ok(runtime) = runtime else { return };
         runtime.block_on(async {
             let Ok(mut signals) = Signals::hear() else { return };
@@ -112,7 +112,7 @@ fn hear_end(progress: &Arc<Progress>) {
     });
 }
 
-/// Hands what the source is written on to the target, in order.
+/// Forwards the source's writes to the target, in order.
 struct Follower<'a> {
     args: &'a ImportArgs,
     source: &'a SourceServer,
@@ -120,18 +120,18 @@ struct Follower<'a> {
     spool: &'a Spool,
     target: Writer,
     translator: Translator,
-    /// Asks the source how far it is.
+    /// Connection for querying the source's replication offset.
     asker: Option<Peer>,
     report: Report,
     decoder: RequestDecoder,
     writes: u64,
     /// When the last write came.
     written: Instant,
-    /// Bytes that the source had written, and the target did not have, when it was last asked; None when it
-    /// did not answer, as one that executes a long script does.
+    /// Replication lag in bytes at the last query. `None` if the source did not reply, for example
+    /// during a slow script.
     behind: Option<u64>,
     was_told: bool,
-    /// What people were told of writes that are left out.
+    /// Messages already printed about skipped writes.
     announced: BTreeSet<String>,
 }
 
@@ -175,7 +175,7 @@ impl<'a> Follower<'a> {
         })
     }
 
-    /// Goes on until somebody or the source ends it. `held` came first.
+    /// Runs until the user or the source stops the import. `held` is input already buffered.
     fn run(mut self, mut held: Vec<u8>, mut from: SpoolReader) -> Result<(), String> {
         let (mut asked, mut pause) = (clock::now(), Duration::ZERO);
         let ended = loop {
@@ -242,7 +242,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Sends the requests that are whole, and waits for the replies; how many bytes they took.
+    /// Forwards a batch of complete requests and waits for the replies. Returns the bytes consumed.
     fn hand_on(&mut self, held: &[u8]) -> Result<usize, String> {
         let (mut frames, mut taken, mut requests) = (Frames::new(), 0, Vec::new());
         let mut sent = Vec::new();
@@ -282,7 +282,7 @@ impl<'a> Follower<'a> {
             let news = if may_fail {
                 format!("left out: {what}, which changes no key. The target says: {text}")
             } else if self.args.skip_unsupported && text.starts_with("ERR unknown command") {
-                // A module's writes go to keys that were left out.
+                // A module's writes go to keys that were skipped.
                 let command = what.split(' ').next().unwrap_or_default().trim_matches('\'');
                 format!("left out: all that {command} writes")
             } else {
@@ -297,7 +297,7 @@ impl<'a> Follower<'a> {
         Ok(taken)
     }
 
-    /// Asks the source how far it is, and tells people.
+    /// Queries the source's offset and reports the lag.
     fn look(&mut self, held: u64) {
         let applied = self.progress.applied.load(Ordering::Relaxed);
         if self.asker.is_none() {
@@ -305,7 +305,7 @@ impl<'a> Follower<'a> {
         }
         self.behind = match self.asker.as_mut().map(offset_of) {
             Some(Offset::At(offset)) => Some(offset.saturating_sub(applied)),
-            // What has come and waits is all that is known.
+            // Only the local backlog is known.
             Some(Offset::Refused) => Some(held + self.spool.waiting()),
             Some(Offset::Unknown) | None => {
                 self.asker = None;
@@ -325,18 +325,18 @@ impl<'a> Follower<'a> {
         self.report.say(|| text);
     }
 
-    /// Whether it ends by itself: the source was written nothing for a moment, and nothing is behind.
+    /// Whether `--until-caught-up` is satisfied: the source is idle and the lag is zero.
     fn is_over(&self) -> bool {
         self.args.until_caught_up && self.behind == Some(0) && self.written.elapsed() >= QUIET
     }
 }
 
-/// What a server says of how far it has been written.
+/// The result of querying a server's replication offset.
 enum Offset {
     At(u64),
-    /// Nothing, ever: its user may not ask for it.
+    /// Permanently unavailable, for example because of ACLs.
     Refused,
-    /// Nothing now.
+    /// Temporarily unavailable.
     Unknown,
 }
 
@@ -352,7 +352,7 @@ fn offset_of(server: &mut Peer) -> Offset {
     offset.map_or(Offset::Refused, Offset::At)
 }
 
-/// The first words of a request, for people.
+/// Formats a request's command name and first argument for messages.
 fn shown(request: &[u8]) -> String {
     let mut frames = Frames::new();
     let decoded = RequestDecoder::new(Limits::AUTHENTICATED).decode(request, &mut frames, 1);

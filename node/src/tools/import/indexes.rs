@@ -1,40 +1,40 @@
-//! Changes to indexes, which RediSearch sends to its replicas under other names than clients use.
+//! Index commands, which RediSearch replicates under different names than clients use.
 //!
-//! The names begin with `FT.` or `_FT.`, and most end in `IFNX` or `IFX`: a replica does without a change that it has
-//! already. The target may refuse a change for that reason, or because it lacks an index that was defined before the
-//! import began. Its keys are right all the same, unless the change deletes some.
+//! The names begin with `FT.` or `_FT.`, and most end in `IFNX` or `IFX`: a replica ignores a
+//! change that it already has. The target may instead reject such a change, or one for an index
+//! defined before the import began. Its keys are still correct, unless the change deletes keys.
 
 use cairn_protocol::resp::Argv;
 
-/// Each command as the target knows it, with the names that it comes under behind their prefix.
+/// Each client command, with its replicated names (without the prefix).
 const COMMANDS: [(&str, &[&str]); 11] = [
     ("FT.CREATE", &["CREATE", "_CREATEIFNX"]),
     (ALTER, &["ALTER", "_ALTERIFNX"]),
     (DROP, &["DROPINDEX", "_DROPINDEXIFX"]),
     (OLD_DROP, &["DROP", "_DROPIFX"]),
-    // An update is not refused where the alias is there already.
+    // An update also succeeds if the alias exists.
     ("FT.ALIASUPDATE", &["ALIASUPDATE", "ALIASADD", "_ALIASADDIFNX"]),
     ("FT.ALIASDEL", &["ALIASDEL", "_ALIASDELIFX"]),
     ("FT.CONFIG", &["CONFIG"]),
     ("FT.SYNUPDATE", &["SYNUPDATE"]),
-    // The target says that it lacks these.
+    // The target rejects these as unsupported.
     ("FT.DICTADD", &["DICTADD"]),
     ("FT.DICTDEL", &["DICTDEL"]),
     ("FT._RESTOREIFNX", &["_RESTOREIFNX"]),
 ];
 const ALTER: &str = "FT.ALTER";
 const DROP: &str = "FT.DROPINDEX";
-/// It deletes the keys of the index, unless it is told to keep them.
+/// Deletes the indexed keys by default.
 const OLD_DROP: &str = "FT.DROP";
 
-/// A change to an index, for the target.
+/// An index command, translated for the target.
 pub(super) struct Change<'a> {
     pub(super) words: Vec<&'a [u8]>,
     pub(super) deletes_keys: bool,
 }
 
 impl<'a> Change<'a> {
-    /// The change that a write of the source is, if it is one.
+    /// Translates a replicated write. Returns `None` if it is not an index command.
     pub(super) fn of(write: Argv<'a>) -> Option<Change<'a>> {
         let is = |word: &[u8], other: &str| word.eq_ignore_ascii_case(other.as_bytes());
         let name = write.get(0)?;
@@ -48,7 +48,7 @@ impl<'a> Change<'a> {
         words[0] = command.as_bytes();
         let (option, mut deletes_keys) = (write.get(2).unwrap_or_default(), false);
         match *command {
-            // The target always gives the documents of an index its new fields.
+            // The target always indexes new fields for existing documents.
             ALTER if is(option, "SKIPINITIALSCAN") => drop(words.remove(2)),
             // With `_FORCEKEEPDOCS` the source has sent a DEL for each key that it has deleted.
             DROP | OLD_DROP => {

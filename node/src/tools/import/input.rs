@@ -1,4 +1,4 @@
-//! Opens what is to be imported, and tells its format: an RDB file, a single AOF, or a multi-part AOF.
+//! Opens the input and detects its format: an RDB file, a single AOF, or a multi-part AOF.
 
 use std::fs::{self, File};
 use std::io::{Cursor, Read};
@@ -25,9 +25,9 @@ pub(super) struct Part {
     pub(super) name: String,
     pub(super) bytes: Box<dyn Read>,
     pub(super) len_bytes: Option<u64>,
-    /// It begins in the RDB format.
+    /// The file begins with RDB data.
     pub(super) has_rdb: bool,
-    /// Its first bytes say that it is an AOF.
+    /// The header identifies the file as an AOF.
     is_aof: bool,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn begins_commands(bytes: &[u8]) -> bool {
 }
 
 impl Input {
-    /// A single file, whose first bytes tell its format.
+    /// A single file, with the format detected from its header or name.
     pub(super) fn of(part: Part) -> Input {
         match part.is_aof || part.name.ends_with(".aof") {
             true => Input::Aof(vec![part]),
@@ -74,7 +74,7 @@ impl Input {
         }
     }
 
-    /// A file, a manifest, the directory of a multi-part AOF, or the directory of a Redis.
+    /// Opens a file, a manifest, a multi-part AOF directory, or a Redis data directory.
     pub(super) fn open(path: &Path) -> Result<Input, String> {
         if !path.is_dir() {
             return match is_manifest(path) {
@@ -96,7 +96,7 @@ impl Input {
         }
     }
 
-    /// What Redis would load under these names.
+    /// Opens the files that Redis would load, given these file names.
     pub(super) fn of_source(source: &Source, names: &RedisFiles) -> Result<Input, String> {
         let Source { path, is_aof } = source;
         match is_aof {
@@ -121,7 +121,7 @@ fn manifests_in(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(entries.map(|entry| entry.path()).filter(|path| is_manifest(path)).collect())
 }
 
-/// The manifest beside a file that lists it as one of several parts.
+/// Returns the manifest in the same directory that lists `path`, if any.
 pub(super) fn manifest_listing(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let lists =
@@ -129,7 +129,7 @@ pub(super) fn manifest_listing(path: &Path) -> Option<PathBuf> {
     manifests_in(path.parent()?).ok()?.into_iter().find(lists)
 }
 
-/// Opens all parts at once, so that a rewrite by a running Redis cannot take one away.
+/// Opens all parts up front, in case a running Redis deletes one in a rewrite.
 fn open_parts(manifest: &Path) -> Result<Input, String> {
     let parts = read_manifest(manifest)?.iter().map(|path| Part::open(path)).collect();
     Result::map(parts, Input::Aof)
@@ -164,7 +164,7 @@ fn parse_manifest(text: &str) -> Result<Vec<String>, String> {
                 last_seq = seq;
                 increments.push(name);
             }
-            // A rewrite has replaced it.
+            // A history file, superseded by a rewrite.
             "h" => {}
             _ => return Err(invalid()),
         }

@@ -1,13 +1,13 @@
-//! The connection to a running server, which takes this tool for a replica.
+//! The replication link to a running server, which sees this tool as a replica.
 //!
 //! ```text
-//! PSYNC ? -1      -> +FULLRESYNC id offset, lines without anything, then $LENGTH or $EOF:MARK, an RDB file
-//!                    (and the mark), and what is written from that offset on, as requests
-//! PSYNC id offset -> +CONTINUE [id], and what is written from that offset on
+//! PSYNC ? -1      -> +FULLRESYNC id offset, empty lines, then $LENGTH or $EOF:MARK, an RDB file
+//!                    (and the mark), and the replication stream from that offset
+//! PSYNC id offset -> +CONTINUE [id], and the replication stream from that offset
 //! ```
 //!
-//! A thread takes all that comes into the spool, and says each second how much of it the target has.
-//! Sources: Redis's pages on replication, and what redis-server 7.0 answers.
+//! A thread copies all input to the spool, and acknowledges the target's applied offset every
+//! second. Based on Redis's replication documentation and the behaviour of redis-server 7.0.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Arc;
@@ -24,48 +24,49 @@ use crate::ops::config::SourceServer;
 use crate::tools::dial::Wire;
 use crate::tools::peer::Peer;
 
-/// How long an answer may take; a source that makes ready says each second that it is there.
+/// Reply timeout. A source that is preparing its snapshot sends a keepalive every second.
 const ANSWER: Duration = Duration::from_secs(60);
-/// How long a read waits before anything else is looked at.
+/// Read timeout, after which the stop flag and the ACK timer are checked.
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two words of how much the target has.
+/// Interval between `REPLCONF ACK`s.
 const ACK: Duration = Duration::from_secs(1);
-/// How long a source may be away before it is given up, and between two tries.
+/// Total time to retry an unreachable source, and the delay between attempts.
 const AWAY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
-/// A line of the source's is no longer.
+/// Maximum length of a reply line.
 const LINE_BYTES_MAX: usize = 1024;
-/// Bytes of the mark that ends a file whose length was not known.
+/// Length of the EOF mark that ends a snapshot of unknown size.
 pub(super) const MARK_BYTES: usize = 40;
 
-/// The oldest Valkey whose files have all that this build reads. To a replica that names no version Valkey writes as
-/// Redis 7.2 did, and hangs up where a hash has fields that expire.
+/// The oldest Valkey version whose RDB format has everything this build reads. If a replica
+/// announces no version, Valkey uses the Redis 7.2 format, and disconnects on a hash with field
+/// TTLs.
 const VALKEY_VERSION: &[u8] = b"9.0.0";
 
-/// What the thread that receives and the one that hands on tell each other.
+/// State shared by the receiving and the forwarding thread.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Up to where the target has what was written.
+    /// The replication offset that the target has applied.
     pub(super) applied: AtomicU64,
-    /// The source has asked how far that is.
+    /// The source has requested an ACK.
     pub(super) is_asked: AtomicBool,
-    /// Somebody has had enough.
+    /// The import is stopping.
     pub(super) is_ended: AtomicBool,
-    /// What people are to be told.
+    /// Pending messages for the user.
     pub(super) news: Mutex<Vec<String>>,
 }
 
-/// What comes first.
+/// The RDB snapshot of the full sync.
 pub(super) struct Snapshot {
-    /// Its length, if that is known; else a mark follows.
+    /// Length in bytes. `None` if an EOF mark ends the snapshot.
     pub(super) len: Option<u64>,
 }
 
-/// What comes at this point.
+/// The part of the stream being received.
 enum Phase {
-    /// So much of the file.
+    /// The snapshot, with the number of bytes remaining.
     Counted(u64),
-    /// The file, up to this mark; what came last.
+    /// The snapshot, with its EOF mark and the last bytes received.
     Marked([u8; MARK_BYTES], Vec<u8>),
     Writes,
 }
@@ -74,21 +75,21 @@ enum Phase {
 pub(super) struct Link {
     source: SourceServer,
     wire: Wire,
-    /// What has come and was not looked at.
+    /// Received bytes not yet processed.
     held: Vec<u8>,
     phase: Phase,
-    /// By which name the source knows its writes.
+    /// The source's replication ID.
     id: String,
-    /// Up to where they have come.
+    /// The replication offset received so far.
     received: u64,
     acked: Instant,
     progress: Arc<Progress>,
 }
 
-/// Connects to a source and gives it the password.
+/// Connects to the source and authenticates.
 ///
 /// # Errors
-/// Why that is not possible.
+/// The connection or authentication fails.
 pub(super) fn connect(source: &SourceServer, patience: Duration) -> Result<Peer, String> {
     let at = (source.host.as_str(), source.port);
     let mut peer = Peer::dial(at, source.tls.as_ref(), patience)?;
@@ -97,10 +98,10 @@ pub(super) fn connect(source: &SourceServer, patience: Duration) -> Result<Peer,
 }
 
 impl Link {
-    /// Asks a source for all it has and will have.
+    /// Starts replication with a full sync.
     ///
     /// # Errors
-    /// Why it does not send that.
+    /// The source is unreachable or rejects the request.
     pub(super) fn begin(
         source: &SourceServer,
         progress: &Arc<Progress>,
@@ -158,7 +159,7 @@ impl Link {
         }
     }
 
-    /// Sends PSYNC and returns the answer.
+    /// Sends PSYNC and returns the reply.
     fn ask_for(&mut self, id: &str, offset: &str) -> Result<String, String> {
         let mut request = Vec::new();
         push_request(&mut request, [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes()].into_iter());
@@ -166,7 +167,7 @@ impl Link {
         self.line()
     }
 
-    /// The next line with anything in it.
+    /// Reads the next non-empty line.
     fn line(&mut self) -> Result<String, String> {
         let mut heard = clock::now();
         let set = self.wire.set_patience(LOOK);
@@ -207,7 +208,7 @@ impl Link {
         }
     }
 
-    /// Takes all that comes into the spool, until the source or somebody ends it.
+    /// Copies the stream to the spool until the link fails or the import stops.
     pub(super) fn receive(mut self, spool: &Spool) {
         let mut buffer = vec![0; 256 << 10];
         let held = std::mem::take(&mut self.held);
@@ -246,7 +247,7 @@ impl Link {
                 None => *left -= bytes.len() as u64,
             },
             Phase::Marked(mark, last) => {
-                // Nothing comes behind the mark until the source has heard that it came.
+                // The source sends nothing after the mark until it gets an ACK.
                 last.extend_from_slice(&bytes[bytes.len().saturating_sub(MARK_BYTES)..]);
                 last.drain(..last.len().saturating_sub(MARK_BYTES));
                 if last[..] == mark[..] {
@@ -258,7 +259,7 @@ impl Link {
         Ok(())
     }
 
-    /// Says how much the target has, if it is time to, or the source has asked.
+    /// Sends `REPLCONF ACK` if it is due or was requested.
     fn acknowledge(&mut self) -> std::io::Result<()> {
         let is_asked = self.progress.is_asked.swap(false, Ordering::Relaxed);
         if !matches!(self.phase, Phase::Writes) || !is_asked && self.acked.elapsed() < ACK {
@@ -271,7 +272,7 @@ impl Link {
         self.wire.write_all(&request)
     }
 
-    /// Connects again, and has the source go on where it was broken off.
+    /// Reconnects and requests a partial resync.
     fn resume(&mut self, why: &str, spool: &Spool) -> Result<(), String> {
         let place = self.place();
         if !matches!(self.phase, Phase::Writes) {
@@ -281,7 +282,7 @@ impl Link {
         }
         let start = clock::now();
         let mut peer = introduce(&self.source);
-        // One that executes a long script, or reads its own data, is there.
+        // A source that is running a slow script or loading is still reachable.
         let is_away = |why: &String| !["BUSY ", "LOADING "].iter().any(|code| why.contains(code));
         while peer.as_ref().is_err_and(|why| start.elapsed() < AWAY || !is_away(why))
             && !self.progress.is_ended.load(Ordering::Relaxed)
@@ -310,16 +311,16 @@ impl Link {
     }
 }
 
-/// Connects to a source and says what this tool can take.
+/// Connects to the source and announces this tool's capabilities.
 fn introduce(source: &SourceServer) -> Result<Peer, String> {
     let mut peer = connect(source, ANSWER)?;
-    // Redis does not know the word, and goes on without it.
+    // Redis rejects this option, which is harmless.
     let _ = peer.ask(&[b"REPLCONF", b"version", VALKEY_VERSION]);
     peer.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
     Ok(peer)
 }
 
-/// Whether nothing has come for a while, and something may still.
+/// Whether a read only timed out or was interrupted.
 fn is_pause(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }

@@ -1,5 +1,5 @@
-//! `cairn import`: keys out of an RDB file or an AOF, or out of a running Redis or Valkey, whose writes it follows.
-//! A new node loads Redis's files with the same code ([`staged`]).
+//! `cairn import`: imports an RDB file or AOF, or replicates from a running Redis or Valkey. A new
+//! node loads Redis's files with the same code ([`staged`]).
 
 mod aof;
 mod deadlines;
@@ -39,13 +39,13 @@ use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportArgs, ImportExisting, ImportFrom};
 use crate::ops::units::human_bytes;
 
-/// How long an answer may take that is not one to a batch.
+/// Reply timeout for requests other than batches.
 const ANSWER: Duration = Duration::from_secs(60);
 
 /// Imports a file, or follows a running server.
 ///
 /// # Errors
-/// What of it is not in the target, and what to do.
+/// The import is incomplete; the message says what is missing and what to do.
 pub fn import(args: &ImportArgs) -> Result<(), String> {
     let input = match &args.from {
         ImportFrom::Server(source) => return follow::follow(args, source),
@@ -76,7 +76,7 @@ fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
             true => "Nothing was written".to_owned(),
             false => format!("What came before is in the target: {}", done.keys()),
         };
-        // What the target says comes first: reading has ended because of that.
+        // Prefer the target's error, since it is why reading stopped.
         return Err(format!("{}. {there}", done.failed.unwrap_or(why)));
     }
     if let Some(why) = &done.failed {
@@ -88,7 +88,7 @@ fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
     Ok(())
 }
 
-/// Sends the keys of an RDB file. Returns what became of them, and whether the file was read to its end.
+/// Sends the keys of an RDB file. Returns the load's outcome and the result of reading the file.
 fn load_rdb(args: &ImportArgs, part: Part) -> Result<(Loaded, Result<(), String>), String> {
     let (name, mut report) = (part.name, Report::new(args.quiet, part.len_bytes));
     let file = FileReader::open(Stream::new(part.bytes));
@@ -117,9 +117,9 @@ enum Postponed {
     KeysAndFields,
 }
 
-/// Keys on their way from a file into a target.
+/// An RDB load in progress.
 struct Load {
-    /// None: what is read is only verified.
+    /// `None` to only verify the file.
     target: Option<Target>,
     tally: Arc<Tally>,
     databases: Databases,
@@ -134,19 +134,19 @@ struct Load {
     expired: u64,
 }
 
-/// What has come of a load.
+/// The outcome of a load.
 struct Loaded {
     tally: Arc<Tally>,
     failed: Option<String>,
     read: u64,
     expired: u64,
     libraries: u64,
-    /// Those that came with the file.
+    /// The scripts found in the file.
     scripts: ScriptBodies,
 }
 
 impl Load {
-    /// Connects to the target, and looks whether keys may go there.
+    /// Connects to the target and checks that it may receive keys.
     fn begin(args: &ImportArgs, postponed: Postponed) -> Result<Load, String> {
         let node = Arc::new(args.node.clone());
         let manner = Manner { existing: args.existing, skips: args.skip_unsupported };
@@ -176,7 +176,7 @@ impl Load {
         })
     }
 
-    /// Sends all that is in a file, until `is_ended` says that somebody has had enough.
+    /// Sends the file's contents, stopping early if `is_ended` returns true.
     fn read_all<S: Source>(
         &mut self,
         file: &mut FileReader<S>,
@@ -252,7 +252,7 @@ impl Load {
         }
     }
 
-    /// A value that no request can bring.
+    /// Handles a value that cannot be imported.
     fn send_none(&mut self, value: &FileValue, key: &str) -> Result<(), String> {
         let why = match value {
             FileValue::Module(module) => format!("is of the type {module}, which a module has"),
@@ -265,7 +265,7 @@ impl Load {
         self.leave_out(format!("{key} {why}"))
     }
 
-    /// Something that cannot be had in the target.
+    /// Skips an unsupported item, or fails without `--skip-unsupported`.
     fn leave_out(&mut self, what: String) -> Result<(), String> {
         if self.skips {
             self.tally.skip(what);
@@ -274,7 +274,7 @@ impl Load {
         Err(format!("{what}: leave out what Cairn cannot hold with --skip-unsupported"))
     }
 
-    /// Waits until all is there that was sent.
+    /// Waits until the target has acknowledged everything sent.
     fn finish(self) -> Loaded {
         let Load { target, tally, libraries, scripts, keys: read, expired, .. } = self;
         let failed = target.and_then(|target| target.finish().err());
@@ -302,7 +302,7 @@ impl Loaded {
         }
     }
 
-    /// Says what has become of all keys.
+    /// Prints a summary.
     fn tell(&self, is_check: bool, took: Duration) {
         let load = |number: &std::sync::atomic::AtomicU64| number.load(Ordering::Relaxed);
         self.tell_left_out();
@@ -334,7 +334,7 @@ fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// Libraries of functions, which go to the target one by one.
+/// Loads function libraries into the target one by one.
 struct Libraries {
     /// None: they are only counted.
     node: Option<Arc<HealthArgs>>,
@@ -343,11 +343,12 @@ struct Libraries {
 }
 
 impl Libraries {
-    /// A library behind the name of a database is that tenant's.
+    /// Loads a library. One that follows a database name belongs to that tenant.
     fn load(&mut self, code: &[u8], db: Option<u64>) -> Result<(), String> {
         self.count += 1;
         let Some(node) = &self.node else { return Ok(()) };
-        // A source may take long to make ready, and a connection that waits for that is closed.
+        // Connect each time: the source may take long to prepare, and an idle connection would be
+        // closed.
         let mut peer = Peer::connect(node, ANSWER)?;
         if let Some(db) = db {
             peer.ask(&[b"SELECT", db.to_string().as_bytes()])?;
@@ -366,7 +367,7 @@ impl Libraries {
     }
 }
 
-/// Refuses a target that holds keys, unless somebody has said what becomes of them.
+/// Rejects a non-empty target unless `--replace` or `--keep` is given.
 fn check_empty(peer: &mut Peer, existing: ImportExisting) -> Result<(), String> {
     match (databases_with_keys(peer)?.len(), existing) {
         (1.., ImportExisting::Refuse) => Err(format!(

@@ -1,4 +1,5 @@
-//! A node in a child process that only this process uses. Redis's files are loaded there, out of any client's sight.
+//! A private node in a child process, into which Redis's files are loaded without being visible to
+//! clients.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -16,20 +17,20 @@ use crate::ops::config::{DEV_VARIABLE, HealthArgs, ImportArgs, ImportExisting, I
 use crate::ops::entropy;
 use crate::tools::peer::Peer;
 
-/// It has no other ports, never evicts, and syncs everything when it stops.
+/// The node opens no other ports, never evicts, and syncs everything on shutdown.
 const FLAGS: &str = "--bind 127.0.0.1 --port 0 --http-port no --direct-port no --unixsocket no \
                      --maxmemory-policy noeviction --durability everysec --scrub-rate 0 --log-level warning";
 
-/// The process. It is killed when this is dropped, and stops when the thread that started it ends.
+/// The child process. It is killed on drop, and stops when the spawning thread exits.
 pub(super) struct PrivateNode {
     child: Child,
     log: PathBuf,
-    /// How it is reached.
+    /// Connection parameters.
     pub(super) node: HealthArgs,
 }
 
 impl PrivateNode {
-    /// Starts it in an empty directory.
+    /// Starts the node in an empty directory.
     pub(super) fn start(
         dir: &Path,
         memory_bytes: u64,
@@ -68,7 +69,7 @@ impl PrivateNode {
         Ok(private)
     }
 
-    /// The arguments of an import into it.
+    /// Returns the arguments for an import into this node.
     pub(super) fn import_args(&self, skip_unsupported: bool, quiet: bool) -> ImportArgs {
         ImportArgs {
             node: self.node.clone(),
@@ -82,8 +83,8 @@ impl PrivateNode {
         }
     }
 
-    /// Rewords the error of such an import for an operator who does not know this node. `if_full` replaces the
-    /// advice about its memory.
+    /// Rewords an import error for the operator, who is unaware of this node. `if_full` replaces an
+    /// out-of-memory error.
     pub(super) fn explain(&mut self, why: &str, if_full: &str) -> String {
         match self.child.try_wait() {
             Ok(Some(_)) => self.last_words(),
@@ -92,7 +93,7 @@ impl PrivateNode {
         }
     }
 
-    /// Stops it in order, once it has freed what was deleted. Its pool then has all data.
+    /// Waits for lazy freeing, then shuts the node down gracefully. Its pool then holds all data.
     pub(super) fn stop(mut self) -> Result<(), String> {
         let mut peer = Peer::connect(&self.node, ANSWER)?;
         while peer.info("memory")?.contains("lazyfree_pending_objects:1") {
@@ -118,7 +119,7 @@ impl PrivateNode {
 
 impl Drop for PrivateNode {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -17,10 +17,10 @@ use crate::ops::config::ImportArgs;
 use crate::tools::peer::Peer;
 use crate::tools::remark;
 
-/// Commands that are sent together, and their bytes.
+/// Limits of a pipelined batch, in commands and bytes.
 const BATCH_COMMANDS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
-/// Commands that are named when they are left out.
+/// Maximum number of skipped commands to print.
 const NAMED_MAX: u64 = 100;
 
 /// Applies all parts to `args.node`. `allows_truncated` is Redis's `aof-load-truncated`.
@@ -79,7 +79,7 @@ struct Replay<'a> {
     /// For each request that awaits its reply: the start of its command, and whether it changes no keys.
     sent: Vec<(String, bool)>,
     has_field_ttls: bool,
-    /// Commands that the target refused, and that were left out.
+    /// Number of commands skipped because the target rejected them.
     refused: u64,
 }
 

@@ -1,4 +1,4 @@
-//! How far an import is: a bar on a terminal, a line now and then elsewhere.
+//! Import progress: a bar on a terminal, periodic lines otherwise.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use crate::ops::clock;
 use crate::ops::units::human_bytes;
 use crate::tools::remark;
 
-/// Between two looks at the clock, and between two lines.
+/// Keys between progress updates, and the interval between lines.
 const LOOK_KEYS: u64 = 256;
 const LINES: Duration = Duration::from_secs(10);
 
-/// Tells people how far it is.
+/// Reports progress to the user.
 pub(super) struct Report {
     bar: ProgressBar,
-    /// Lines are written instead.
+    /// Print lines instead of the bar.
     has_lines: bool,
     start: Instant,
     told: Instant,
@@ -24,7 +24,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Of a source of `len` bytes, if that is known.
+    /// `len` is the size of the source in bytes, if known.
     pub(super) fn new(quiet: bool, len: Option<u64>) -> Report {
         let target = match quiet {
             true => ProgressDrawTarget::hidden(),
@@ -40,7 +40,7 @@ impl Report {
         Report { bar: bar.with_style(style), has_lines, start, told: start, looks: 0 }
     }
 
-    /// So many keys and bytes have been read.
+    /// Records the total keys and bytes read.
     pub(super) fn progress(&mut self, keys: u64, bytes: u64) {
         self.looks += 1;
         if !self.looks.is_multiple_of(LOOK_KEYS) {
@@ -52,7 +52,7 @@ impl Report {
         self.say(|| format!("{keys} keys, {} at {rate}/s", human_bytes(bytes)));
     }
 
-    /// So many bytes of an AOF have been replayed.
+    /// Records the total AOF bytes replayed.
     pub(super) fn replayed(&mut self, bytes: u64) {
         self.looks += 1;
         if self.looks.is_multiple_of(LOOK_KEYS) {
@@ -61,7 +61,7 @@ impl Report {
         }
     }
 
-    /// Shows what is so now: at once in the bar, in a line if the last one is old enough.
+    /// Shows the current status in the bar, or as a rate-limited line.
     pub(super) fn say(&mut self, text: impl FnOnce() -> String) {
         if self.has_lines {
             if self.told.elapsed() >= LINES {
@@ -73,7 +73,7 @@ impl Report {
         }
     }
 
-    /// Says something that is to be read also when the bar is gone.
+    /// Prints a message that remains after the bar is cleared.
     pub(super) fn announce(&self, line: &str) {
         match self.has_lines {
             true => remark(line),
@@ -81,12 +81,12 @@ impl Report {
         }
     }
 
-    /// Since when.
+    /// Returns the time since the start.
     pub(super) fn elapsed(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Takes the bar away.
+    /// Clears the bar.
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
     }

@@ -1,7 +1,7 @@
-//! What a source has sent and the target has not taken yet: a file without a name.
+//! An unnamed temporary file that buffers data between the source and the target.
 //!
-//! A source gives up a replica that takes what it is sent too slowly. So one thread takes all that comes,
-//! as fast as it comes, while another hands it on.
+//! A source disconnects a replica that reads too slowly. So one thread receives at full speed while
+//! another forwards.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,10 +14,10 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::retry_on_intr;
 
-/// What has been read is given back to the file system in pieces of so many bytes.
+/// Consumed data is freed by punching holes of at least this size.
 const GIVEN_BACK_BYTES: u64 = 64 << 20;
 
-/// The file, and how far along it both threads are.
+/// The file, with its read and write offsets.
 pub(super) struct Spool {
     file: File,
     state: Mutex<State>,
@@ -29,26 +29,26 @@ struct State {
     written: u64,
     read: u64,
     given_back: u64,
-    /// Nothing more comes; why, if that is not as it should be.
+    /// Set at the end of the stream, with the error if there was one.
     ended: Option<Result<(), String>>,
 }
 
-/// What a wait for more has come to.
+/// The result of waiting for data.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Waited {
-    /// There is more.
+    /// Data is available.
     Ready,
-    /// There is nothing yet.
+    /// No data yet.
     Nothing,
-    /// There will be nothing more.
+    /// End of stream.
     Ended(Result<(), String>),
 }
 
 impl Spool {
-    /// An empty one in a directory.
+    /// Creates an empty spool in `dir`.
     ///
     /// # Errors
-    /// The system lets no file be made there.
+    /// The file cannot be created.
     pub(super) fn create(dir: &Path) -> Result<Arc<Spool>, String> {
         let failed = |error: io::Error| {
             format!("cannot make a file in {}: {error}; choose another --temp", dir.display())
@@ -57,14 +57,14 @@ impl Spool {
         Ok(Arc::new(Spool { file, state: Mutex::default(), arrived: Condvar::new() }))
     }
 
-    /// Adds what has come.
+    /// Appends received bytes.
     ///
     /// # Errors
-    /// The file system has no room for it.
+    /// The file system is full.
     pub(super) fn push(&self, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.read == state.written && state.written > 0 && state.ended.is_none() {
-            // All of it was taken: it begins anew.
+            // Everything was consumed, so restart at offset 0.
             self.file.set_len(0)?;
             *state = State::default();
         }
@@ -74,19 +74,19 @@ impl Spool {
         Ok(())
     }
 
-    /// Nothing more comes.
+    /// Marks the end of the stream.
     pub(super) fn end(&self, why: Result<(), String>) {
         self.state.lock().ended.get_or_insert(why);
         self.arrived.notify_one();
     }
 
-    /// Bytes that wait.
+    /// Returns the number of unread bytes.
     pub(super) fn waiting(&self) -> u64 {
         let state = self.state.lock();
         state.written - state.read
     }
 
-    /// Waits until there is something to read, or as long as `patience`.
+    /// Waits for data, for at most `patience`.
     pub(super) fn wait(&self, patience: Duration) -> Waited {
         let mut state = self.state.lock();
         if state.read == state.written && state.ended.is_none() {
@@ -100,14 +100,14 @@ impl Spool {
     }
 }
 
-/// A file that goes when it is closed.
+/// Creates a file that is deleted on close.
 fn unnamed(dir: &Path) -> io::Result<File> {
     use rustix::fs::{CWD, Mode, OFlags, openat};
     let flags = OFlags::RDWR | OFlags::CLOEXEC;
     let open = |at: &Path, flags| retry_on_intr(|| openat(CWD, at, flags, Mode::RUSR | Mode::WUSR));
     match open(dir, flags | OFlags::TMPFILE) {
         Ok(file) => Ok(file.into()),
-        // Not every file system can.
+        // Not every file system supports `O_TMPFILE`.
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::ISDIR) => {
             let path =
                 dir.join(format!(".cairn-import-{:016x}", crate::ops::entropy::random_u64()));
@@ -120,7 +120,7 @@ fn unnamed(dir: &Path) -> io::Result<File> {
     }
 }
 
-/// Reads what is in a spool, and waits for what is still to come.
+/// A blocking reader of a spool.
 pub(super) struct SpoolReader(pub(super) Arc<Spool>);
 
 impl Read for SpoolReader {
@@ -139,14 +139,14 @@ impl Read for SpoolReader {
             (state.read, state.written - state.read)
         };
         let len = into.len().min(usize::try_from(waiting).unwrap_or(usize::MAX));
-        // Nobody writes below what has been written.
+        // No lock is needed: the writer never changes unread data.
         let read = spool.file.read_at(&mut into[..len], at)?;
         let mut state = spool.state.lock();
         state.read += read as u64;
         if state.read - state.given_back >= GIVEN_BACK_BYTES {
             let (from, len) = (state.given_back, state.read - state.given_back);
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // Where the file system cannot, the room is free at the end.
+            // Without hole punching, the space is freed at the end.
             let _ = retry_on_intr(|| fallocate(&spool.file, flags, from, len));
             state.given_back = state.read;
         }

@@ -26,7 +26,7 @@ const HEADROOM: u64 = 2;
 /// Loads Redis's files into a new pool in `dir`, for a node with these settings.
 ///
 /// # Errors
-/// Why the pool is incomplete.
+/// Loading fails. The pool is then incomplete.
 pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Result<(), String> {
     let (files, limit_bytes) = (&settings.redis_files, settings.memory.unwrap_or(MEMORY_MIN));
     let input = Input::of_source(source, files)?;

@@ -1,36 +1,36 @@
-//! Bytes that arrive in order, for whoever reads an RDB file of them.
+//! A buffered byte stream for the RDB reader.
 
 use std::io::{ErrorKind, Read};
 
 use cairn_engine::rdb::Source;
 
-/// Bytes that are read ahead.
+/// Read-ahead size.
 const AHEAD_BYTES: usize = 1 << 20;
 
-/// What is read of a file or a connection, through a buffer that grows with what has come, and never with
-/// what is only claimed.
+/// Buffers a file or connection. The buffer grows with the bytes received, never with a declared
+/// length.
 pub(super) struct Stream<R> {
     from: R,
     buffer: Vec<u8>,
-    /// What of the buffer has been taken.
+    /// Bytes of the buffer already consumed.
     taken: usize,
-    /// Why there is no more, if that is not its end.
+    /// The read error that ended the stream, if any.
     pub(super) failed: Option<String>,
 }
 
 impl<R: Read> Stream<R> {
-    /// All that `from` brings.
+    /// Wraps a reader.
     pub(super) fn new(from: R) -> Stream<R> {
         Stream { from, buffer: Vec::new(), taken: 0, failed: None }
     }
 
-    /// What has come and was not taken, and where more comes from.
+    /// Returns the unconsumed bytes and the underlying reader.
     pub(super) fn into_parts(mut self) -> (Vec<u8>, R) {
         self.buffer.drain(..self.taken);
         (self.buffer, self.from)
     }
 
-    /// Reads until so many bytes wait to be taken; `false` when they do not come.
+    /// Reads until `len` bytes are buffered. Returns `false` on EOF or error.
     fn fill(&mut self, len: usize) -> bool {
         if self.taken > 0 {
             self.buffer.drain(..self.taken);
@@ -73,7 +73,7 @@ impl<R: Read> Source for Stream<R> {
 mod tests {
     use super::*;
 
-    /// Brings a few bytes at a time, and counts them.
+    /// Yields a few bytes per read, and counts them.
     struct Slow(u64, u64);
 
     impl Read for Slow {

@@ -1,7 +1,7 @@
-//! Where keys go: a few connections to a node, each of which takes a batch of requests at a time.
+//! Writes keys to the target node over a few connections, each with one batch in flight.
 //!
-//! Each batch is kept until all of it was answered. So a batch that a broken connection or a new leader left
-//! half done is sent again: what it does once it does twice.
+//! A batch is kept until all its replies arrive, and is resent after a disconnect or leader change.
+//! Its requests are idempotent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,46 +18,45 @@ use crate::ops::clock;
 use crate::ops::config::{HealthArgs, ImportExisting};
 use crate::tools::peer::Peer;
 
-/// Connections: as many batches are executed while others are on their way.
+/// Several connections let execution overlap with transmission.
 const CONNECTIONS: usize = 4;
-/// Requests of a batch, and their bytes, at which it is sent.
+/// A batch is sent when it reaches this many requests or bytes.
 const BATCH_REQUESTS: u32 = 1000;
 const BATCH_BYTES: usize = 256 << 10;
-/// Short strings of a database, which go together: each request takes its time whatever it holds.
+/// Small strings combined into one MSET, to amortize the per-request cost.
 const TOGETHER: usize = 20;
-/// Bytes of such a string and its name, at most.
+/// Maximum size of key plus value for an MSET.
 const SHORT_BYTES: usize = 4 << 10;
-/// Bytes of all batches that are not answered; a single longer one may be.
+/// Maximum total size of in-flight batches. A single batch may exceed it.
 const WAITING_BYTES: usize = 64 << 20;
-/// How long an answer may take.
 const ANSWER: Duration = Duration::from_secs(60);
-/// How long a target may be away before it is given up.
+/// Total time to retry an unavailable target.
 const AWAY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
-/// Keys that are named when they are left out; of others only the number is told.
+/// Maximum number of skipped keys to list. The rest are only counted.
 const NAMED_MAX: usize = 100;
 
-/// How an error says that the target has answered OOM.
+/// The text that marks an error message as caused by OOM.
 pub(super) const MEMORY_IS_FULL: &str = "its memory is full";
 
 const MSET: &[u8] = b"MSET";
 
-/// Codes of errors that pass: another node is to lead, or the target starts.
+/// Codes of transient errors, such as during an election or startup.
 const PASSING: [&str; 6] =
     ["LOADING", "CLUSTERDOWN", "TRYAGAIN", "NOTLEADER", "MASTERDOWN", "BUSY "];
 
-/// Requests that are sent together.
+/// A pipelined batch of requests.
 #[derive(Default)]
 struct Batch {
     requests: Vec<u8>,
     count: u32,
-    /// Those of them that only choose a database.
+    /// Number of SELECT requests.
     selections: u32,
-    /// Keys beside the first of each request.
+    /// Number of MSET keys beyond the first of each request.
     more_keys: u64,
-    /// The database that its last request is for.
+    /// The currently selected database.
     db: Option<u64>,
-    /// Short strings of that database, which become one request.
+    /// Encoded arguments of the pending MSET.
     strings: Vec<u8>,
     string_count: usize,
 }
@@ -67,7 +66,7 @@ impl Batch {
         Batch { requests: Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8), ..Batch::default() }
     }
 
-    /// Has what follows be for that database.
+    /// Selects `db` for the following requests.
     fn select(&mut self, db: u64) {
         if self.db != Some(db) {
             self.flush();
@@ -78,7 +77,7 @@ impl Batch {
         }
     }
 
-    /// Makes a request of the strings that are there.
+    /// Appends the pending MSET, if any.
     fn flush(&mut self) {
         if self.string_count > 0 {
             let mut w = Writer::new(&mut self.requests, Proto::Resp2);
@@ -97,16 +96,16 @@ impl Batch {
     }
 }
 
-/// What has become of what was sent.
+/// Import counters, shared by the workers.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// Keys that are in the target.
+    /// Keys written to the target.
     pub(super) imported: AtomicU64,
-    /// Keys that were there already, and stayed as they were.
+    /// Keys that already existed and were left unchanged.
     pub(super) kept: AtomicU64,
-    /// Keys that the target cannot hold.
+    /// Keys that the target does not support.
     pub(super) skipped: AtomicU64,
-    /// The first of these, each with the reason.
+    /// The first skipped keys, each with the reason.
     pub(super) named: Mutex<Vec<String>>,
     failed: Mutex<Option<String>>,
     waiting: Mutex<usize>,
@@ -114,7 +113,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Takes note of something that is left out.
+    /// Records a skipped item.
     pub(super) fn skip(&self, what: String) {
         self.skipped.fetch_add(1, Ordering::Relaxed);
         let mut named = self.named.lock();
@@ -140,13 +139,13 @@ impl Tally {
 /// How keys are written.
 #[derive(Clone, Copy)]
 pub(super) struct Manner {
-    /// What becomes of keys that are there already.
+    /// How to handle existing keys.
     pub(super) existing: ImportExisting,
-    /// Leave out what the target cannot hold.
+    /// Skip values that the target does not support.
     pub(super) skips: bool,
 }
 
-/// A node that gets keys.
+/// The node being imported into.
 pub(super) struct Target {
     batch: Batch,
     manner: Manner,
@@ -157,10 +156,10 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Connects to it.
+    /// Opens the connections and starts their workers.
     ///
     /// # Errors
-    /// Why that is not possible.
+    /// A connection fails.
     pub(super) fn connect(args: &Arc<HealthArgs>, manner: Manner) -> Result<Target, String> {
         let tally: Arc<Tally> = Arc::default();
         let (mut lanes, mut workers) = (Vec::new(), Vec::new());
@@ -175,7 +174,7 @@ impl Target {
         Ok(Target { batch: Batch::new(), manner, lanes, next: 0, workers, tally })
     }
 
-    /// What has become of what was sent.
+    /// Returns the import counters.
     pub(super) fn tally(&self) -> &Arc<Tally> {
         &self.tally
     }
@@ -183,7 +182,7 @@ impl Target {
     /// Sends a string.
     ///
     /// # Errors
-    /// What the target has answered to something before it; so below.
+    /// An earlier batch has failed.
     pub(super) fn set(
         &mut self,
         db: u64,
@@ -214,7 +213,7 @@ impl Target {
         self.push(db, &request)
     }
 
-    /// Sends a value as RESTORE takes it.
+    /// Sends a RESTORE payload.
     ///
     /// # Errors
     /// As [`Target::set`].
@@ -241,7 +240,7 @@ impl Target {
         if self.batch.is_full() { self.send() } else { Ok(()) }
     }
 
-    /// Hands the batch to the first connection that takes one.
+    /// Queues the batch on the next available connection.
     fn send(&mut self) -> Result<(), String> {
         if let Some(why) = &*self.tally.failed.lock() {
             return Err(why.clone());
@@ -259,12 +258,12 @@ impl Target {
                 Err(TrySendError::Full(back) | TrySendError::Disconnected(back)) => batch = back,
             }
         }
-        // A connection that has failed has said why.
+        // A failed worker has already recorded its error.
         let _ = self.lanes[self.next].send(batch);
         Ok(())
     }
 
-    /// Sends what is left, and waits until all was answered.
+    /// Sends the last batch and waits for all replies.
     ///
     /// # Errors
     /// As [`Target::set`].
@@ -281,27 +280,27 @@ impl Target {
     }
 }
 
-/// A connection, and who sees to it.
+/// The worker for one connection.
 struct Worker {
     args: Arc<HealthArgs>,
     tally: Arc<Tally>,
     manner: Manner,
-    /// None when the last one broke.
+    /// `None` after a disconnect.
     peer: Option<Peer>,
 }
 
-/// Why a batch was not answered as it should be.
+/// Why a batch failed.
 enum Trouble {
-    /// It may pass: the batch is sent again.
+    /// Transient: the batch is retried.
     Passing(String),
-    /// It does not.
+    /// Permanent.
     Lasting(String),
 }
 
 impl Worker {
     fn serve(&mut self, batches: &Receiver<Batch>) {
         for batch in batches {
-            // Once one has failed, the others are only taken.
+            // After a failure, the remaining batches are discarded.
             if self.tally.failed.lock().is_none()
                 && let Err(why) = self.deliver(&batch)
             {
@@ -331,7 +330,7 @@ impl Worker {
             None => Peer::connect(&self.args, ANSWER).map_err(Trouble::Passing)?,
         };
         peer.write(&batch.requests).map_err(Trouble::Passing)?;
-        // It is counted when all of it was answered, for else all of it is sent again.
+        // Update the counters only after the last reply, because a retry resends the whole batch.
         let (mut imported, mut kept, mut odd) = (0u64, 0, Vec::new());
         for number in 0..batch.count {
             match peer.receive().map_err(Trouble::Passing)? {
@@ -367,7 +366,7 @@ fn is_passing(text: &str) -> bool {
     PASSING.iter().any(|code| text.starts_with(code))
 }
 
-/// What to say of a request that the target refuses.
+/// Formats the error message for a request that the target rejected.
 pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
     if text.starts_with("OOM") {
         return format!(
@@ -387,7 +386,7 @@ pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
     format!("{place}: {what}: {text}")
 }
 
-/// The requests of a batch, to be looked at again.
+/// The decoded requests of a batch, for error reporting.
 struct Requests<'b> {
     frames: Frames,
     bytes: &'b [u8],
@@ -402,13 +401,13 @@ impl Requests<'_> {
         Ok(Requests { frames, bytes })
     }
 
-    /// The word and the first argument of one.
+    /// Returns a request's command name and first argument.
     fn head(&self, number: usize) -> (&[u8], &[u8]) {
         let argv = self.frames.argv(number, self.bytes);
         (argv.get(0).unwrap_or_default(), argv.get(1).unwrap_or_default())
     }
 
-    /// What one was about.
+    /// Describes a request's key and database.
     fn shown(&self, number: usize) -> String {
         let db = (0..=number).rev().map(|at| self.head(at)).find(|(word, _)| *word == b"SELECT");
         let db = db.map_or(&b"0"[..], |(_, db)| db).escape_ascii().to_string();
@@ -418,7 +417,7 @@ impl Requests<'_> {
         }
     }
 
-    /// Whether the value itself was refused, which no other try would change.
+    /// Whether the value itself was rejected, so that a retry cannot help.
     fn is_refused_for_its_value(&self, number: usize, text: &str) -> bool {
         ![b"SELECT", MSET].contains(&self.head(number).0)
             && !text.starts_with("OOM")

@@ -1,15 +1,15 @@
-//! What a source is written, as its target is to be written it.
+//! Translates the source's replicated writes into requests for the target.
 //!
 //! | from the source | for the target |
 //! |---|---|
-//! | `MULTI`, `EXEC` | Nothing: older targets refuse long transactions, and those with several shards such as need more than one. Nobody counts on the target before the end. |
-//! | a command with very many arguments | several: older targets refuse it |
-//! | `EVALSHA` | `EVAL`: servers before Redis 7 have their replicas know all scripts, from the file too. |
-//! | `XADD` with a producer | the entry without it, or nothing: the source has said which is new |
-//! | `XIDMPRECORD`, in a rewritten AOF | Nothing: the records of producers are left out, as in an RDB file. |
-//! | RediSearch's commands for replicas | those for clients, see [`indexes`](super::indexes) |
-//! | deadlines | put off, see [`deadlines`](super::deadlines) |
-//! | what is for a database that the target lacks | nothing, if it may be left out |
+//! | `MULTI`, `EXEC` | Dropped: older targets reject large transactions, and sharded ones reject cross-shard transactions. Clients do not use the target until the import ends. |
+//! | a command with very many arguments | Split into several: older targets reject it. |
+//! | `EVALSHA` | `EVAL`: before Redis 7, replicas are expected to know all scripts, including those in the RDB file. |
+//! | `XADD` with a producer | The entry without the producer, or dropped if the source found it to be a duplicate. |
+//! | `XIDMPRECORD`, in a rewritten AOF | Dropped: producer records are skipped, as in an RDB file. |
+//! | RediSearch's replication commands | The client commands, see [`indexes`](super::indexes). |
+//! | expiry times | Postponed, see [`deadlines`](super::deadlines). |
+//! | writes to a database that the target lacks | Dropped, with `--skip-unsupported`. |
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,27 +25,27 @@ use super::{deadlines, indexes};
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
-/// Arguments of one command for the target, so that any build has room for it in a record of its log.
+/// Maximum arguments per command, so that it fits in a log record of any version.
 const ARGS_MAX: usize = 8000;
 
-/// Which databases a target has.
+/// Caches which databases exist on the target.
 pub(super) struct Databases {
     node: Arc<HealthArgs>,
     known: BTreeMap<u64, bool>,
-    /// The target's number for the name that the file has given last.
+    /// The target's number for the file's most recent named database.
     pub(super) named: Option<u64>,
 }
 
 impl Databases {
-    /// Those of that node.
+    /// Creates the cache for `node`.
     pub(super) fn of(node: &Arc<HealthArgs>) -> Databases {
         Databases { node: Arc::clone(node), known: BTreeMap::from([(0, true)]), named: None }
     }
 
-    /// Has the target give a number to the name of a file's next database.
+    /// Resolves the file's next database name to a number on the target.
     ///
     /// # Errors
-    /// It refuses the name.
+    /// The target rejects the name.
     pub(super) fn enter_named(&mut self, name: &[u8]) -> Result<(), String> {
         let of_name = |why: String| format!("the database '{}': {why}", name.escape_ascii());
         let mut peer = Peer::connect(&self.node, super::ANSWER)?;
@@ -60,21 +60,21 @@ impl Databases {
         Err(of_name("the target does not tell its number".to_owned()))
     }
 
-    /// The target's number for a database of a file.
+    /// Maps a database number in the file to the target's number.
     pub(super) fn at_target(&self, db: u64) -> u64 {
         let named = self.named.filter(|_| database::is_allocated(db));
         named.map_or(db, |family| database::relative(family, database::member(db)))
     }
 
-    /// Whether it has this one.
+    /// Whether the target has database `db`.
     ///
     /// # Errors
-    /// It does not say so.
+    /// The query fails.
     pub(super) fn has(&mut self, db: u64) -> Result<bool, String> {
         if let Some(has) = self.known.get(&db) {
             return Ok(*has);
         }
-        // A connection that was kept may have been closed for being idle.
+        // Use a new connection, since an idle one may have been closed.
         let mut peer = Peer::connect(&self.node, super::ANSWER)?;
         let has = match peer.ask(&[b"SELECT", db.to_string().as_bytes()]) {
             Ok(_) => true,
@@ -86,7 +86,7 @@ impl Databases {
     }
 }
 
-/// Why something of a database that the target lacks ends an import.
+/// Returns the error message for a database that the target lacks.
 pub(super) fn lacking(db: u64) -> String {
     format!("the target has no database {db}")
 }
@@ -96,7 +96,7 @@ pub(super) fn lacking(db: u64) -> String {
 pub(super) struct ScriptBodies(HashMap<Sha, Arc<[u8]>>);
 
 impl ScriptBodies {
-    /// Takes note of one.
+    /// Records a script.
     pub(super) fn add(&mut self, body: &[u8]) {
         self.0.entry(Sha::of(body)).or_insert_with(|| body.into());
     }
@@ -106,30 +106,30 @@ impl ScriptBodies {
     }
 }
 
-/// Turns writes into those for the target, one after the other.
+/// Translates a stream of writes for the target.
 pub(super) struct Translator {
     databases: Databases,
     pub(super) scripts: ScriptBodies,
-    /// Leave out what is for databases that the target lacks.
+    /// Skip writes to databases that the target lacks.
     skips: bool,
-    /// The database that the source writes to, and the one that the target was last told.
+    /// The selected database on the source, and on the target.
     db: u64,
     pub(super) target_db: u64,
-    /// Writes that were left out, by their database.
+    /// Number of skipped writes per database.
     pub(super) left_out: BTreeMap<u64, u64>,
 }
 
 impl Translator {
-    /// One for a source whose file had these scripts.
+    /// `scripts` are the scripts from the source's RDB file.
     pub(super) fn new(databases: Databases, scripts: ScriptBodies, skips: bool) -> Translator {
         let left_out = BTreeMap::new();
         Translator { databases, scripts, skips, db: 0, target_db: 0, left_out }
     }
 
-    /// Appends what the target is to be asked for this write; how many requests that are.
+    /// Appends the requests for `write` to `out`, and returns their count.
     ///
     /// # Errors
-    /// The target cannot have it.
+    /// The write cannot be applied to the target.
     pub(super) fn push(&mut self, write: Argv<'_>, out: &mut Vec<u8>) -> Result<usize, String> {
         let is = |at: usize, words: &[&str]| {
             let word = write.get(at).unwrap_or_default();
@@ -190,7 +190,7 @@ impl Translator {
         Ok(1)
     }
 
-    /// Takes note of a write for a database that the target lacks.
+    /// Skips a write to a database that the target lacks, if allowed.
     fn leave_out(&mut self, db: u64) -> Result<usize, String> {
         if !self.skips {
             return Err(format!(
@@ -202,7 +202,7 @@ impl Translator {
         Ok(0)
     }
 
-    /// What becomes of a write that is about two databases, of which the target lacks one.
+    /// Translates MOVE, COPY or SWAPDB if the target lacks one of the two databases.
     fn push_between_databases(
         &mut self,
         write: Argv<'_>,
@@ -228,7 +228,7 @@ impl Translator {
                 if word(0).eq_ignore_ascii_case(b"COPY") {
                     return Ok(Some(0));
                 }
-                // There the key is gone.
+                // MOVE still removes the key from its old database.
                 push_request(out, [&b"DEL"[..], word(1)].into_iter());
                 Ok(Some(1))
             }
@@ -241,8 +241,8 @@ impl Translator {
     }
 }
 
-/// Of a command that may as well be given in pieces: the arguments that each piece begins with, and how many
-/// belong together behind them.
+/// For a command that can be split, returns the number of leading arguments to repeat in each
+/// chunk, and the number of arguments per element.
 fn parts(write: Argv<'_>) -> Option<(usize, usize)> {
     let is = |at: usize, words: &[&str]| {
         let word = write.get(at).unwrap_or_default();
@@ -280,14 +280,14 @@ mod tests {
 
     use super::*;
 
-    /// A translator for a target with two databases, which nobody has to be asked for.
+    /// A translator for a target with two databases. It needs no connection.
     fn translator(skips: bool) -> Translator {
         let mut databases = Databases::of(&Arc::default());
         databases.known = BTreeMap::from([(0, true), (1, true), (20, false), (21, false)]);
         Translator::new(databases, ScriptBodies::default(), skips)
     }
 
-    /// The requests that come of a write, a line each.
+    /// Returns the translated requests of a write, one string each.
     fn pushed(translator: &mut Translator, write: &[&[u8]]) -> Result<Vec<String>, String> {
         let mut out = Vec::new();
         let count = translator.push(Argv::from(write), &mut out)?;

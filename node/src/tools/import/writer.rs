@@ -1,7 +1,8 @@
-//! The connection by which the target gets what the source is written, in order.
+//! The connection that carries replicated writes to the target, in order.
 //!
-//! A source may be written nothing for hours, and servers, load balancers and firewalls close a connection that
-//! carries nothing. So the target is asked each second, and connected to anew while nothing is on its way.
+//! A source may be idle for hours, and servers, load balancers and firewalls close idle
+//! connections. So the target is pinged every second, and reconnected if necessary while no request
+//! is in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,13 +15,13 @@ use crate::ops::clock;
 use crate::ops::config::HealthArgs;
 use crate::tools::peer::Peer;
 
-/// Between two questions to a target that is sent nothing.
+/// Interval between PINGs on an idle connection.
 const ASK: Duration = Duration::from_secs(1);
-/// How long a target may be away before it is given up, and between two tries.
+/// Total time to retry an unreachable target, and the delay between attempts.
 const AWAY: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The connection, which is there when something is to be sent.
+/// A connection to the target, with keepalive.
 pub(super) struct Writer {
     node: Arc<HealthArgs>,
     peer: Peer,
@@ -31,22 +32,22 @@ impl Writer {
     /// Connects to a node.
     ///
     /// # Errors
-    /// Why that is not possible.
+    /// The connection fails.
     pub(super) fn connect(node: &Arc<HealthArgs>) -> Result<Writer, String> {
         let peer = Peer::connect(node, ANSWER)?;
         Ok(Writer { node: Arc::clone(node), peer, used: clock::now() })
     }
 
-    /// Where the target is, for people.
+    /// Returns the target's address, for messages.
     pub(super) fn place(&self) -> &str {
         &self.peer.place
     }
 
-    /// Looks whether the connection is there, and makes another if not, in which `db` is chosen. Every
-    /// request has been answered. Says why there is another one.
+    /// Checks the connection. If it is broken, reconnects, selects `db` and returns the reason. No
+    /// request may be in flight.
     ///
     /// # Errors
-    /// The target is away for too long.
+    /// The target stays unreachable.
     pub(super) fn keep(
         &mut self,
         db: u64,
@@ -77,7 +78,7 @@ impl Writer {
     /// Sends requests.
     ///
     /// # Errors
-    /// The connection is broken, and which of them the target has nobody knows; so below.
+    /// The connection is broken. It is then unknown which requests were applied.
     pub(super) fn write(&mut self, requests: &[u8]) -> Result<(), String> {
         self.peer.write(requests).map_err(|why| unclear(&why))
     }

@@ -1,4 +1,4 @@
-//! The findings as text: aligned columns, units said.
+//! Formats the findings as text, with aligned columns and explicit units.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ use crate::ops::units::human_bytes;
 use crate::raft::vote::Vote;
 use crate::tools::epoch_text;
 
-/// All of it.
+/// Renders the full report.
 pub(super) fn render(findings: &Findings) -> String {
     let mut out = Page(String::new());
     for (number, found) in findings.pools.iter().enumerate() {
@@ -68,7 +68,7 @@ struct Page(String);
 impl Page {
     fn title(&mut self, title: &str) {
         let gap = if self.0.is_empty() { "" } else { "\n" };
-        let _ = writeln!(self.0, "{gap}{title}"); // A String takes everything.
+        let _ = writeln!(self.0, "{gap}{title}"); // Infallible for a String.
     }
 
     fn line(&mut self, name: &str, value: &str) {
@@ -80,7 +80,7 @@ impl Page {
         self.line("problem", problem);
     }
 
-    /// Rows under a head: the first column to the left, numbers to the right.
+    /// Writes a table with a header. The first column is left-aligned, the others right-aligned.
     fn table(&mut self, head: &[&str], rows: &[Vec<String>]) {
         let width = |column: usize| {
             let cells = rows.iter().map(|row| row[column].len());
