@@ -1,7 +1,8 @@
-//! The share that each shared thread and lock has of a node's work at 16 shards, and how many cores that could keep busy.
+//! Measures each shared thread's and lock's share of a node's work at 16 shards, and how many cores
+//! that allows the node to use.
 //!
 //! `cargo bench -p cairn-tests --bench cores`; `CAIRN_BENCH_SECONDS` (3) for each of four loads,
-//! `CAIRN_BENCH_CONNECTIONS` (24 for each core).
+//! `CAIRN_BENCH_CONNECTIONS` (24 per core).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +22,7 @@ use cairn_tests::{http, ports};
 const SHARDS: usize = 16;
 const KEYS: u64 = 100_000;
 const VALUE: [u8; 100] = [b'x'; 100];
-/// A SET in the log, with its key and its sender's name, rounded up.
+/// Log size of a SET, including its key and sender id, rounded up.
 const OPERATION_BYTES: f64 = 200.0;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A node starts more of these threads as it needs them.
@@ -133,7 +134,7 @@ fn measure(title: &str, nodes: &[&Node]) {
     }
 }
 
-/// Writes random keys for a while, `depth` at a time on each connection. Returns how many.
+/// Writes random keys in pipelines of `depth` for `lasts`. Returns the number of SETs.
 fn load(addresses: &[SocketAddr], depth: u64, lasts: Duration) -> u64 {
     const CONNECTIONS_EACH: usize = 12;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -160,7 +161,7 @@ fn load(addresses: &[SocketAddr], depth: u64, lasts: Duration) -> u64 {
     })
 }
 
-/// The time of one append to a log in memory that nobody else uses.
+/// Returns the median duration of an uncontended append to an in-memory log.
 fn append_seconds(len_bytes: usize) -> f64 {
     let (scratch, payload) = (Scratch::new(Medium::Memory), vec![7; len_bytes]);
     let (log, _) = Log::open(&LogOptions::new(scratch.path(), LogKind::Memory)).expect("opens");

@@ -20,9 +20,9 @@ use cairn_tests::resp::Conn;
 use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Requests that a client has under way.
+/// Requests in flight per client.
 const PIPELINE: u64 = 16;
-/// Members of a document of a kilobyte.
+/// Number of members in a 1 KB document.
 const MEMBERS: u64 = 16;
 const TAGS: [(&str, u64); 5] =
     [("source", 4), ("agent", 100), ("user", 10_000), ("session", 100_000), ("run", 1_000_000)];
@@ -40,7 +40,7 @@ fn options(scratch: &Scratch) -> NodeOptions {
     NodeOptions::new(scratch.path()).set("memory", "4gb")
 }
 
-/// Has a client send what `next` makes for so long, and says what that cost the server.
+/// Sends the requests that `next` generates, and returns the throughput and CPU cost.
 fn run(server: &Server, mut next: impl FnMut(u64) -> Vec<Vec<u8>>) -> Sample {
     let (mut conn, time) = (Conn::open(server.address).expect("it answers"), seconds(5.0));
     let (start, cpu, mut count) = (Instant::now(), cpu_seconds(server.pid), 0);
@@ -131,7 +131,7 @@ fn hash_of(rng: &mut Rng, number: u64) -> Vec<Vec<u8>> {
     request
 }
 
-/// One that a client sends; about ten documents match.
+/// Returns a typical search request, which matches about ten documents.
 fn search(rng: &mut Rng, keys: u64) -> Vec<Vec<u8>> {
     let user = rng.below(keys.min(TAGS[2].1));
     let query = format!("@user:{{user\\-{user}}} @step:[100 900]");
@@ -214,7 +214,7 @@ fn used(node: &Node) -> u64 {
     node.info("used_memory").parse().expect("a number")
 }
 
-/// How many searches a client gets answered one by one in a second, and the time that one of a hundred exceeds.
+/// Returns one client's unpipelined searches per second, and their p99 latency in ms.
 fn searches(address: SocketAddr, keys: u64) -> (f64, f64) {
     let (mut conn, mut rng) = (Conn::open(address).expect("it answers"), Rng::new(4));
     let (start, time, mut took) = (Instant::now(), seconds(5.0), Vec::new());

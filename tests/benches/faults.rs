@@ -1,10 +1,10 @@
-//! Does a cluster lose, invent or reorder anything when its nodes are killed, paused, cut off, given
-//! a bad network, a wrong clock, an empty, full or failing disk? Does it go on as soon as it can?
-//! `cairn_tests::rig` says what is done and checked; this does all of it and prints a table.
+//! Checks that a cluster loses, invents and reorders nothing, and recovers promptly, under kills,
+//! pauses, partitions, a bad network, clock skew, and an empty, full or failing disk. Runs all
+//! faults of `cairn_tests::rig` and prints a table.
 //!
 //! `cargo bench -p cairn-tests --bench faults -- [--only NAME] [--rounds N] [--seed N] [--list]`:
-//! `--only` takes a part of a name, such as `kills` or `partitions/ring`. All but `tenants` need root and `ip`.
-//! `--documents N` says how large the databases of `tenants` are.
+//! `--only` takes part of a name, such as `kills` or `partitions/ring`. All but `tenants` need root
+//! and `ip`. `--documents N` sets the database size for `tenants`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -15,11 +15,11 @@ use cairn_tests::rig::scene::Report;
 use cairn_tests::rig::tenants::{self, Plan};
 use cairn_tests::rng::fresh_seed;
 
-/// The name of the rig that holds indexes, databases and artifacts against a model, and its usual rounds.
+/// Name and default rounds of the rig that checks indexes, databases and artifacts against a model.
 const TENANTS: &str = "tenants/against a model";
 const TENANTS_ROUNDS: u64 = 100;
 
-/// What is asked for.
+/// Command-line options.
 struct Wanted {
     only: String,
     rounds: Option<u64>,
@@ -27,7 +27,7 @@ struct Wanted {
     documents: u64,
 }
 
-/// What became of a fault.
+/// The result of one fault.
 struct Row {
     name: String,
     rounds: u64,
@@ -52,7 +52,7 @@ fn main() {
                 all().for_each(|fault| println!("{}", fault.full_name()));
                 return println!("{TENANTS}");
             }
-            // Cargo's own.
+            // Passed by Cargo.
             "--bench" => {}
             other => panic!("{other}: --only, --rounds, --seed, --documents and --list are known"),
         }
@@ -110,7 +110,7 @@ fn run(name: String, rounds: u64, all_rounds: impl FnOnce() -> Result<Report, St
     row
 }
 
-/// The longest of many.
+/// Formats the 12 longest gaps, if there are more than four.
 fn longest(gaps: &[Duration]) -> Option<String> {
     let mut sorted: Vec<u128> = gaps.iter().map(Duration::as_millis).collect();
     sorted.sort_unstable_by(|a, b| b.cmp(a));

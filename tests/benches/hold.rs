@@ -1,6 +1,5 @@
-//! For how long does anyone wait? Builds a collection of each kind, reads it whole and deletes it,
-//! and prints the longest holds of the node's locks meanwhile, and the longest that another client
-//! waited for a GET and a SET of its own.
+//! Measures maximum latency. Builds, reads and deletes a collection of each type, and prints the
+//! longest lock hold times and a concurrent client's maximum GET and SET latency.
 //!
 //! `cargo bench -p cairn-tests --bench hold`; `CAIRN_BENCH_ELEMENTS` (10,000,000),
 //! `CAIRN_BENCH_ONLY` (`hash`, `list`, `set` or `zset`).
@@ -14,7 +13,7 @@ use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// How long the freeing of a deleted collection may take.
+/// Timeout for freeing a deleted collection.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 fn main() {
@@ -62,7 +61,7 @@ fn measure(node: &Node, collection: Collection, elements: u64, table: &mut Table
     });
 }
 
-/// Runs `work` beside a client that asks for small things all the time.
+/// Runs `work` while another client keeps sending small requests.
 fn phase(node: &Node, name: &str, table: &mut Table, work: impl FnOnce()) {
     let (address, over) = (node.address(), &AtomicBool::new(false));
     node.connect().call(&["CONFIG", "RESETSTAT"]).expect("the node answers");
@@ -90,7 +89,7 @@ fn phase(node: &Node, name: &str, table: &mut Table, work: impl FnOnce()) {
     eprintln!("{name} done");
 }
 
-/// The longest that a GET and a SET took until `over`.
+/// Returns the maximum GET and SET latency until `over` is set.
 fn longest_waits(address: SocketAddr, over: &AtomicBool) -> [Duration; 2] {
     let mut conn = Conn::open(address).expect("the node listens");
     let mut longest = [Duration::ZERO; 2];

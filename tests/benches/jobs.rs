@@ -1,10 +1,11 @@
-//! How many jobs a second do BullMQ, Celery and RQ get through, on a lone node and on three, beside redis-server?
+//! Job throughput of BullMQ, Celery and RQ on one node and on three, compared with redis-server.
 //!
-//! One Python process (`jobs.py`) enqueues jobs that do nothing, and works them off. That process sets the pace, so the
-//! processor time of the servers says more. For three nodes it is that of all three, and the client asks the leader.
+//! One Python process (`jobs.py`) enqueues and runs no-op jobs. That process is the bottleneck, so
+//! server CPU time is the better measure. For three nodes it is their sum, and the client connects
+//! to the leader.
 //!
-//! `cargo bench -p cairn-tests --bench jobs`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_ONLY` (a library's name),
-//! `CAIRN_VALKEY` and `CAIRN_OLD` as for `coordination`.
+//! `cargo bench -p cairn-tests --bench jobs`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_ONLY` (a
+//! library's name), `CAIRN_VALKEY` and `CAIRN_OLD` as for `coordination`.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -56,7 +57,8 @@ fn main() {
     table.print();
 }
 
-/// Runs the program against an empty server: jobs a second, and microseconds of the server's processes for each.
+/// Runs the program against an empty server. Returns jobs per second and server CPU microseconds
+/// per job.
 fn work(mut program: Command, address: SocketAddr, pids: &[u32], count: u32) -> [f64; 2] {
     call_ok(address, &["FLUSHALL"]);
     program.args([address.to_string(), count.to_string()]).stdout(Stdio::piped());

@@ -1,16 +1,15 @@
-//! How many bytes does a key take? Beside redis-server:
+//! Memory usage per key, compared with redis-server:
 //!
-//! - `strings`: 20 B keys with 100 B values, after loading and again after every key was overwritten
-//!   three times;
+//! - `strings`: 20 B keys with 100 B values, after loading and again after every key was
+//!   overwritten three times;
 //! - `hashes`: keys with a hash of ten fields each;
 //! - `zset`: the members of one sorted set.
 //!
-//! Each figure is what the keys added: that of the empty server is taken off. cairn's pool lies on
-//! tmpfs, where its blocks are memory, mapped or not; its resident size is therefore counted as its
-//! anonymous memory plus the pool file's blocks. The log's segments are the same few whatever the
-//! number of keys, and are shown as a total.
+//! Each figure excludes the empty server's usage. Cairn's pool is on tmpfs, where blocks use memory
+//! whether mapped or not, so its resident size is its anonymous memory plus the pool file's blocks.
+//! The log's size is independent of the key count, and is shown as a total.
 //!
-//! `cargo bench -p cairn-tests --bench memory`; `CAIRN_BENCH_KEYS=100000` for a quick look,
+//! `cargo bench -p cairn-tests --bench memory`; `CAIRN_BENCH_KEYS=100000` for a quick run,
 //! `CAIRN_BENCH_ONLY` for one of the names above.
 
 use std::net::SocketAddr;
@@ -63,7 +62,7 @@ fn main() {
 enum Shape {
     /// Ten fields each.
     Hashes,
-    /// One of many members.
+    /// A single large sorted set.
     SortedSet,
 }
 
@@ -115,7 +114,7 @@ impl Shape {
     }
 }
 
-/// What a server takes.
+/// A server's memory usage, in bytes.
 #[derive(Clone, Copy, Default)]
 struct Taken {
     used: u64,
@@ -145,7 +144,7 @@ impl Taken {
 
 fn cairn(keys: u64, table: &mut Table) {
     let scratch = Scratch::new(Medium::Memory);
-    // Room enough not to be what is measured.
+    // Enough capacity not to affect the measurement.
     let memory = (keys * 160 * 4).max(1 << 30).to_string();
     let node = NodeOptions::new(scratch.path()).set("memory", &memory).start();
     let empty = of_node(&node);
@@ -157,7 +156,7 @@ fn cairn(keys: u64, table: &mut Table) {
     table.row(settled(&node).row(empty, "cairn", keys, "overwritten 3 times"));
 }
 
-/// After the last commits have freed what the overwrites left behind.
+/// Returns the usage after checkpoints have freed the overwritten blocks.
 fn settled(node: &Node) -> Taken {
     std::thread::sleep(Duration::from_secs(3));
     of_node(node)

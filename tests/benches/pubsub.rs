@@ -1,9 +1,10 @@
-//! What does a message cost? Publishes to 1, 100 and 10,000 subscribers, beside redis-server and Valkey in
-//! the same run, until all of them have all of it; by a publisher that sends 16 messages at once, and by one
-//! that waits for each answer. An operation is one message of 100 bytes to one subscriber.
+//! Pub/sub cost with 1, 100 and 10,000 subscribers, compared with redis-server and Valkey in the
+//! same run. Measures until every message is received, with pipelines of 1 and 16. An operation is
+//! one 100-byte message to one subscriber.
 //!
-//! `cargo bench -p cairn-tests --bench pubsub`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_VALKEY` (a valkey-server to
-//! use). Ten thousand subscribers need as many open files here and there (`ulimit -n`).
+//! `cargo bench -p cairn-tests --bench pubsub`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_VALKEY` (a
+//! valkey-server to use). 10,000 subscribers need as many open files in both client and server
+//! (`ulimit -n`).
 
 use std::io::Read;
 
@@ -13,8 +14,7 @@ use cairn_tests::process::open_files_max;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::Medium;
 
-/// Subscribers, requests that are sent before their replies are read, and messages that each subscriber gets
-/// in a round: whole pipelines.
+/// Subscribers, pipeline depth, and messages per subscriber and round (a multiple of the depth).
 const SIZES: [(usize, usize, usize); 6] = [
     (1, 1, 20_000),
     (1, 16, 160_000),

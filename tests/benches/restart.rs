@@ -1,9 +1,9 @@
-//! How long after a kill -9 is a server back? From exec to the first right GET, with 20 B keys and
-//! 100 B values; cairn is killed while four clients write, redis-server after its last save, since
-//! it has nothing else to come back with.
+//! Restart time after kill -9, from exec to the first correct GET, with 20 B keys and 100 B values.
+//! Cairn is killed while four clients write; redis-server after its last save, since it can recover
+//! nothing else.
 //!
-//! `cargo bench -p cairn-tests --bench restart`; `CAIRN_BENCH_KEYS=100000` for a quick look,
-//! `CAIRN_BENCH_ROUNDS` for more rounds, `CAIRN_BENCH_ONLY=cairn` for these rows alone.
+//! `cargo bench -p cairn-tests --bench restart`; `CAIRN_BENCH_KEYS=100000` for a quick run,
+//! `CAIRN_BENCH_ROUNDS` for more rounds, `CAIRN_BENCH_ONLY=cairn` for Cairn's rows only.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +18,7 @@ use cairn_tests::rng::Rng;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
-/// Keys that the writers leave alone, so that what a GET must answer is known.
+/// Number of keys that are never overwritten, so that their values are known.
 const PROBES: u64 = 1000;
 
 fn main() {
@@ -59,7 +59,7 @@ fn cairn(keys: u64, medium: Medium, table: &mut Table) {
     add(table, name, keys, &times, &replayed.to_string());
 }
 
-/// Room for the keys three times over, for the copies that overwriting makes.
+/// Returns three times the data size, to leave headroom for copy-on-write.
 fn memory_for(keys: u64) -> String {
     (keys * 160 * 3).max(1 << 30).to_string()
 }

@@ -1,6 +1,5 @@
-//! How long do a snapshot and a rollback take, and does anyone notice? Times of CREATE, ROLLBACK
-//! and DROP at rest and under writes, by the size of the data, and the longest that another client
-//! waited for a GET of its own meanwhile.
+//! Latency of snapshot CREATE, ROLLBACK and DROP by data size, idle and under writes, and a
+//! concurrent client's maximum GET latency.
 //!
 //! `cargo bench -p cairn-tests --bench snapshots`; `CAIRN_BENCH_KEYS` (1000000,10000000),
 //! `CAIRN_BENCH_ROUNDS` (15).
@@ -14,9 +13,9 @@ use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// How long the sorting of what rollbacks and drops leave may take.
+/// Timeout for reclaiming the blocks that rollbacks and drops leave behind.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Keys overwritten between a snapshot and its rollback when nobody else writes.
+/// Keys overwritten between a snapshot and its rollback in the idle case.
 const CHANGED: u64 = 1000;
 
 fn main() {
@@ -50,7 +49,7 @@ fn measure(medium: Medium, count: u64, table: &mut Table) {
     }
 }
 
-/// Takes, rolls back and drops again and again; with `writing`, beside one who writes all the time.
+/// Repeatedly creates, rolls back and drops a snapshot; with `writing`, under write load.
 fn cycles(node: &Node, medium: Medium, count: u64, writing: bool) -> Vec<String> {
     let (address, over) = (node.address(), &AtomicBool::new(false));
     let mut times = [const { Vec::new() }; 3];
@@ -134,7 +133,7 @@ fn write_until(address: SocketAddr, count: u64, over: &AtomicBool) {
     }
 }
 
-/// How long it takes until nothing is kept any more.
+/// Returns the time until all snapshot space is reclaimed.
 fn until_sorted(node: &Node) -> Duration {
     let start = Instant::now();
     while node.info("snapshots_kept_bytes") != "0" || node.info("lazyfree_pending_objects") != "0" {

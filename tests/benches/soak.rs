@@ -1,8 +1,8 @@
-//! Does a node that is used hard and killed every few seconds still hold what it must, in bounded
-//! room? `cairn_tests::soak` says what is done and checked; this prints how it goes.
+//! Checks that a node under heavy load, killed every few seconds, keeps its data in bounded space.
+//! Runs `cairn_tests::soak` and prints its progress.
 //!
-//! `cargo bench -p cairn-tests --bench soak`; `CAIRN_SOAK_MINUTES` (2) on each medium,
-//! `CAIRN_SOAK_MEDIUM=memory` or `file` for one of them, `CAIRN_SEED` to repeat a run's choices.
+//! `cargo bench -p cairn-tests --bench soak`; `CAIRN_SOAK_MINUTES` (2) per storage type,
+//! `CAIRN_SOAK_MEDIUM=memory` or `file` to select one, `CAIRN_SEED` to reproduce a run's choices.
 
 use std::time::{Duration, Instant};
 

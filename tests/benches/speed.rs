@@ -1,22 +1,22 @@
-//! How fast, and at what cost of processor time? All with redis-benchmark and 50 connections:
+//! Throughput and CPU cost, measured with redis-benchmark and 50 connections:
 //!
-//! - `memory`, `file-always` and `file-everysec`: GET and SET of 100 B values, pipelines of 1, 16 and
-//!   64, a million keys that are all there;
-//! - `default`: redis-benchmark's own run, a command at a time, pipelines of 1 and 16;
-//! - `collections`: reads and changes of collections of 100 and 100,000 elements;
-//! - `families`: streams, bitmaps, HyperLogLogs and positions;
-//! - `cache`: SETs of new keys where memory is full, so that each has another one evicted;
-//! - `tls`: as `memory`, but under TLS, against redis-server's;
-//! - `backup`: as `memory`, cairn alone: how much is left while `cairn backup` takes three million keys.
+//! - `memory`, `file-always` and `file-everysec`: GET and SET of 100 B values, pipelines of 1, 16
+//!   and 64, a million existing keys;
+//! - `default`: redis-benchmark's default suite, one command at a time, pipelines of 1 and 16;
+//! - `collections`: reads and writes of collections of 100 and 100,000 elements;
+//! - `families`: streams, bitmaps, HyperLogLogs and geo commands;
+//! - `cache`: SETs of new keys at the memory limit, so that each causes an eviction;
+//! - `tls`: like `memory`, over TLS, against redis-server;
+//! - `backup`: like `memory`, Cairn only, while `cairn backup` copies three million keys.
 //!
-//! On memory: cairn on /dev/shm, acknowledged when its log has the write, against redis-server and
-//! Valkey without any persistence. On files: everyone syncs before the answer, or once a second. The
-//! servers take turns within each round, in another order each time, so that whatever else the machine
-//! does hits all alike; shown are medians of the rounds. The load generator shares the machine, so
-//! operations per second of the server's own processor time say more than throughput.
+//! In memory, Cairn runs on /dev/shm and acknowledges logged writes; redis-server and Valkey run
+//! without persistence. On files, all servers sync before replying or once a second. The server
+//! order rotates each round, so that noise affects all alike; results are medians over the rounds.
+//! The load generator shares the machine, so operations per server CPU second are a better measure
+//! than throughput.
 //!
 //! `cargo bench -p cairn-tests --bench speed`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_REQUESTS`
-//! (percent of the usual number, 100), `CAIRN_BENCH_ONLY` (one of the names above, or part of it),
+//! (percent of the default count, 100), `CAIRN_BENCH_ONLY` (one of the names above, or part of it),
 //! `CAIRN_VALKEY` (a valkey-server to use).
 
 use std::net::SocketAddr;
@@ -35,14 +35,14 @@ use cairn_tests::{load, ports};
 
 const KEYS: u64 = 1_000_000;
 
-/// What becomes of a write before it is answered.
+/// The durability of an acknowledged write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Safety {
-    /// It stays in memory.
+    /// In memory only.
     Memory,
-    /// It is on its way to a file, which is synced each second.
+    /// Queued for a file that is synced every second.
     EverySecond,
-    /// It was synced to a file.
+    /// Synced to a file.
     Always,
 }
 
@@ -52,7 +52,7 @@ impl Safety {
     }
 }
 
-/// Pipeline lengths, each with the requests of one run, and of one that syncs each write.
+/// Pipeline depth, requests per run, and requests per run when every write is synced.
 const PIPELINES: [(u64, u64, u64); 3] =
     [(1, 200_000, 100_000), (16, 2_000_000, 1_000_000), (64, 3_000_000, 1_500_000)];
 
@@ -124,11 +124,11 @@ fn backup(benchmark: &Path) {
     table.print();
 }
 
-/// A `cairn backup` that throws away what it takes.
+/// A `cairn backup` process that discards its output.
 struct Taker(Child);
 
 impl Taker {
-    /// Begins it a moment before others go on.
+    /// Starts the backup and gives it time to begin.
     fn start(address: SocketAddr) -> Taker {
         let taker = Command::new(binary())
             .args(["backup", "--quiet", "--to", "-", "--port", &address.port().to_string()])
@@ -139,7 +139,7 @@ impl Taker {
         Taker(taker)
     }
 
-    /// Ends it, which must not have been over before.
+    /// Kills the backup, which must still be running.
     fn stop(mut self) {
         let ended = self.0.try_wait().expect("a child of ours");
         assert!(ended.is_none(), "the backup was over before the measurement: {ended:?}");
@@ -149,10 +149,10 @@ impl Taker {
     }
 }
 
-/// So long the node takes to begin a backup, or to forget one.
+/// Time for the node to begin a backup, or to clean up after one.
 const SETTLE: Duration = Duration::from_millis(1500);
 
-/// GET and SET under TLS, the keys put there without.
+/// Measures GET and SET over TLS. The keys are loaded in plaintext.
 fn tls(benchmark: &Path, redis: &Path) {
     let files = Scratch::new(Medium::Memory);
     Authority::new(files.path()).issue_local("server");
@@ -178,7 +178,7 @@ fn tls(benchmark: &Path, redis: &Path) {
     let named: Vec<String> = named.collect();
     let mut args = vec!["--save", "", "--appendonly", "no"];
     args.extend(named.iter().map(String::as_str));
-    // It wants an authority also where it asks nobody for a certificate.
+    // Redis requires a CA even without client authentication.
     let ca = file("ca.pem");
     args.extend(["--tls-ca-cert-file", &ca]);
     let mut redis = Server::peer("redis", redis, dir, &args);
@@ -218,7 +218,7 @@ fn cache(benchmark: &Path, redis: &Path, valkey: Option<&Path>) {
     table.print();
 }
 
-/// All of them; with `cache` so much memory, of which the keys are evicted that were not used lately.
+/// Starts all servers. `cache` sets a memory limit with LRU eviction.
 fn servers(
     safety: Safety,
     redis: &Path,
@@ -230,13 +230,13 @@ fn servers(
     servers
 }
 
-/// Sizes of the collections that are there.
+/// Sizes of the preloaded collections.
 const SIZES: [u64; 2] = [100, 100_000];
 
-/// Places in a square of ten degrees.
+/// Number of geo members, in a square of ten degrees.
 const PLACES: u64 = 100_000;
 
-/// Fills a collection of each kind and size, and an index of places.
+/// Fills a collection of each type and size, and a geo index.
 fn prepare(address: SocketAddr) -> std::io::Result<()> {
     let coordinate = |number: u64| format!("{:.4}", (number % 100_000) as f64 / 10_000.0);
     let place = |number: u64| {
@@ -252,8 +252,8 @@ fn prepare(address: SocketAddr) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What redis-benchmark runs when it is not told otherwise, but for streams. LRANGE is given as a
-/// command, for the test of that name fills its list before, and would be charged for it.
+/// Returns redis-benchmark's default suite, except streams. LRANGE is given as a command, because
+/// the built-in test first fills its list, which would be measured too.
 fn default_runs() -> Vec<Run> {
     const TESTS: [&str; 15] = [
         "ping_inline",
@@ -307,7 +307,7 @@ fn family_runs() -> Vec<Run> {
 fn collection_runs() -> Vec<Run> {
     let mut runs = Vec::new();
     for size in SIZES {
-        // So many requests that each run moves about as many elements.
+        // Scale the request count so that all runs return about as many elements.
         let whole = 5_000_000 / size;
         for pipeline in [1, 16] {
             for what in ["HGETALL hash", "SMEMBERS set"] {
@@ -389,7 +389,7 @@ fn peer(name: &'static str, program: &Path, safety: Safety, cache: Option<&str>)
 
 /// One measurement to be repeated on each server.
 struct Run {
-    /// Redis-benchmark's name of it after `-t`, or a command.
+    /// `-t` and a redis-benchmark test name, or a command.
     what: Vec<String>,
     /// Random numbers are below this.
     key_space: u64,
@@ -426,7 +426,7 @@ impl Run {
             .args(&self.what);
         let (output, sample) = Sample::of(server, requests, || command.output());
         let output = output.expect("redis-benchmark can be run");
-        // Its own start is none of the server's.
+        // Exclude redis-benchmark's startup time.
         Sample { per_second: throughput(&String::from_utf8_lossy(&output.stdout)), ..sample }
     }
 }

@@ -1,7 +1,8 @@
-//! One tenant's waits beside another that takes all it can, and the cost of many tenants.
+//! A tenant's latency next to a noisy neighbour, and the cost of many tenants.
 //!
-//! `cargo bench -p cairn-tests --bench tenants`. `CAIRN_BENCH_ONLY` chooses among the names of the ways, and `many`.
-//! `CAIRN_BENCH_SECONDS` (2) is the length of a way, and `CAIRN_BENCH_TENANTS` (100000) the count for `many`.
+//! `cargo bench -p cairn-tests --bench tenants`. `CAIRN_BENCH_ONLY` selects a workload by name, or
+//! `many`. `CAIRN_BENCH_SECONDS` (2) is each workload's duration, and `CAIRN_BENCH_TENANTS`
+//! (100000) the count for `many`.
 
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use cairn_tests::process::{cpu_seconds, setting};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// A name, connections, commands that are sent so often beforehand, and those that are sent so many at a time without
-/// end. `#` counts up, `%` is a thousand bytes, and `;` stands between commands.
+/// Name, connections, setup commands with their count, and load commands with their pipeline depth.
+/// `#` is a counter, `%` is 1000 bytes, and `;` separates commands.
 type Way = (&'static str, usize, (&'static str, u64), (&'static str, u64));
 
 const NOTHING: (&str, u64) = ("", 0);
@@ -133,7 +134,7 @@ fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
         });
         for mut conn in conns {
             scope.spawn(move || {
-                // Hundreds of these threads would keep the probes from a processor.
+                // Hundreds of these threads would starve the probes of CPU.
                 rustix::process::nice(19).expect("any thread may step back");
                 (0..1 << 30).all(|n| send(&mut conn, each, n * at_once..(n + 1) * at_once).is_ok())
             });
@@ -155,7 +156,7 @@ fn beside(&(name, connections, before, (each, at_once)): &Way) -> Vec<String> {
     })
 }
 
-/// Sends a request each millisecond. A wait also counts for the requests that it has kept from being sent.
+/// Sends a request every millisecond. Latencies are corrected for coordinated omission.
 fn probe(mut conn: Conn, request: &[&str]) -> String {
     let (until, mut waits_ms) = (Instant::now() + seconds(2.0), Vec::new());
     while Instant::now() < until {
@@ -169,7 +170,7 @@ fn probe(mut conn: Conn, request: &[&str]) -> String {
     format!("{:.1}, {:.1}", waits_ms[waits_ms.len() * 99 / 100], waits_ms[waits_ms.len() - 1])
 }
 
-/// So many tenants, of which a thousand are busy, beside as many plain connections.
+/// Measures `count` tenants, 1000 of them active, against as many ordinary connections.
 fn many(count: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let (node, mut table) = (start(&scratch), Table::new(&["tenants", &count.to_string()]));

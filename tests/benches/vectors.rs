@@ -1,8 +1,10 @@
-//! What a search by vector costs, all in memory: hashes with 384 numbers, a tag, a text and a timestamp.
+//! The cost of vector search in memory, on hashes with a 384-dimensional vector, a tag, a text and
+//! a timestamp.
 //!
-//! `cargo bench -p cairn-tests --bench vectors`; `CAIRN_BENCH_KEYS` (100,000), `CAIRN_BENCH_SECONDS` (of each
-//! measurement, 5). Where `CAIRN_PYTHON` has numpy and usearch, their exact searches of as many vectors are timed too.
-//! `CAIRN_BENCH_ONLY=lone` leaves out the three nodes, which need 9 KB of memory for each vector.
+//! `cargo bench -p cairn-tests --bench vectors`; `CAIRN_BENCH_KEYS` (100,000),
+//! `CAIRN_BENCH_SECONDS` (per measurement, 5). If `CAIRN_PYTHON` has numpy and usearch, their exact
+//! searches are timed too. `CAIRN_BENCH_ONLY=lone` skips the three-node run, which needs 9 KB of
+//! memory per vector.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -95,7 +97,7 @@ fn until_right(address: SocketAddr, query: &[Vec<u8>], wanted: &Reply, start: In
     format!("{} ms", start.elapsed().as_millis())
 }
 
-/// The same on three nodes, from the election after their leader was killed.
+/// Kills the leader of three nodes, and returns the time from the election to a correct reply.
 fn at_new_leader(keys: u64) -> String {
     let (scratch, mut rng) = (Scratch::new(Medium::Memory), Rng::new(1));
     let mut cluster = Cluster::plan(scratch.path());
@@ -116,14 +118,14 @@ fn at_new_leader(keys: u64) -> String {
     format!("{right}, after {election_ms} ms for the election")
 }
 
-/// The server's processor time for each of so many writes, in microseconds.
+/// Returns the server's CPU time per write, in microseconds.
 fn cost(node: &Node, count: u64, write: impl FnMut(u64) -> Vec<Vec<u8>>) -> f64 {
     let before = cpu_seconds(node.pid());
     pour(node.address(), (0..count).map(write)).expect("taken");
     (cpu_seconds(node.pid()) - before) * 1e6 / count as f64
 }
 
-/// The searches that so many clients get answered in a second, and the time that one of a hundred exceeds.
+/// Formats the search throughput and p99 latency with `clients` clients.
 fn searches(address: SocketAddr, filter: &str, clients: u64) -> String {
     let (start, time) = (Instant::now(), seconds(5.0));
     let client = |seed: u64| {

@@ -1,9 +1,9 @@
-//! What does a start with a cold page cache cost? Loads a node on a file, stops it, drops its files
-//! from the page cache, starts it again, and prints how long GETs of random keys take, one at a
-//! time, in the first parts of a second and after, and once all keys were read.
+//! The cost of starting with a cold page cache. Loads a file-backed node, stops it, drops its files
+//! from the page cache and restarts it. Prints the latency of unpipelined random GETs over the
+//! first seconds, and after all keys have been read.
 //!
 //! `cargo bench -p cairn-tests --bench warm`; `CAIRN_BENCH_KEYS` (300000), `CAIRN_SEED`;
-//! `CAIRN_FILE_DIR` is to be on a disk. Needs `dd` and `fincore`.
+//! `CAIRN_FILE_DIR` must be on a disk. Needs `dd` and `fincore`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -80,7 +80,7 @@ fn measure(
     (at(50), at(99))
 }
 
-/// How long a GET takes, whose answer must be right.
+/// Times a GET and checks its reply.
 fn get(conn: &mut Conn, number: u64) -> Duration {
     let start = Instant::now();
     let reply = conn.call(&[b"GET".as_slice(), &key(number)]).expect("the node answers");
@@ -96,7 +96,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// Takes a file that nobody maps out of the page cache.
+/// Drops an unmapped file from the page cache.
 fn drop_pages(file: &Path) {
     let target = format!("of={}", file.display());
     let args = ["oflag=nocache", "conv=notrunc,fdatasync", "count=0", "status=none"];
@@ -104,7 +104,7 @@ fn drop_pages(file: &Path) {
     assert!(status.success(), "dd of {} fails", file.display());
 }
 
-/// How much of the files lies in the page cache.
+/// Returns how many bytes of the files are in the page cache.
 fn cached_bytes(files: &[PathBuf]) -> u64 {
     let args = ["--bytes", "--noheadings", "--output", "RES"];
     let out = Command::new("fincore").args(args).args(files).output().expect("fincore can be run");

@@ -21,10 +21,10 @@ fn call(conn: &mut Conn, words: &[&[u8]]) -> io::Result<Reply> {
     })
 }
 
-/// Makes `bytes` the artifact at a key.
+/// Stores `bytes` as the artifact at `key`.
 ///
 /// # Errors
-/// The first refusal, or the connection's.
+/// The first error reply or I/O error.
 pub fn put(conn: &mut Conn, key: &str, bytes: &[u8]) -> io::Result<()> {
     let key = key.as_bytes();
     call(conn, &[b"CAIRN.CREATE", key, bytes.len().to_string().as_bytes()])?;
@@ -34,7 +34,7 @@ pub fn put(conn: &mut Conn, key: &str, bytes: &[u8]) -> io::Result<()> {
     call(conn, &[b"CAIRN.SEAL", key]).map(drop)
 }
 
-/// The artifact at a key, read in pieces.
+/// Reads the artifact at `key` in chunks.
 ///
 /// # Errors
 /// As [`put`].
@@ -52,7 +52,7 @@ pub fn read(conn: &mut Conn, key: &str) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// The same on a new connection. Any error fails the test.
+/// Reads an artifact on a new connection. Any error fails the test.
 #[track_caller]
 pub fn read_ok(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     match open(address, PATIENCE).and_then(|mut conn| read(&mut conn, key)) {
@@ -90,7 +90,8 @@ impl Sealer {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Goes on until a command fails, or `goes_on` says no. The next run begins with the artifact that failed.
+    /// Seals artifacts until a command fails or `goes_on` returns false. The next run retries the
+    /// failed artifact.
     pub fn run(&self, address: SocketAddr, goes_on: impl Fn() -> bool) {
         let Ok(mut conn) = open(address, PATIENCE) else { return };
         while goes_on() {
@@ -102,8 +103,8 @@ impl Sealer {
         }
     }
 
-    /// Checks that each key holds a whole artifact: none older than was acknowledged with the number `least`, and none
-    /// newer than was sent after the number `most`.
+    /// Asserts that each key holds an intact artifact, no older than it held when `least` was
+    /// acknowledged and no newer than `most + 1`.
     pub fn assert_holds(address: SocketAddr, least: u64, most: u64) {
         for last in (least + 1).saturating_sub(KEYS).max(1)..=least {
             let bytes = read_ok(address, &key_of(last))

@@ -1,4 +1,4 @@
-//! Certificates for nodes and clients under test, from an authority of the test's own.
+//! A test certificate authority for nodes and clients.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SigningKey, date_time_ymd,
 };
 
-/// An authority whose certificate, and those it issues, lie in one directory.
+/// A CA that keeps its own and all issued certificates in one directory.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -16,12 +16,12 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new one, its certificate in `ca.pem`.
+    /// Creates a CA and writes its certificate to `ca.pem`.
     pub fn new(dir: &Path) -> Authority {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        // OpenSSL takes a certificate whose subject is its issuer's for one that signed itself.
+        // OpenSSL treats a certificate whose subject equals its issuer as self-signed.
         params.distinguished_name.push(DnType::CommonName, "Authority of tests");
         let certificate = params.self_signed(&key).expect("an authority");
         std::fs::write(dir.join("ca.pem"), certificate.pem()).expect("written");
@@ -42,13 +42,13 @@ impl Authority {
         write("key", key.serialize_pem());
     }
 
-    /// One for whoever is reached on this machine.
+    /// Issues a certificate for localhost.
     pub fn issue_local(&self, file: &str) {
         self.issue(file, &["localhost", "127.0.0.1"]);
     }
 
-    /// One of X.509 version 1 into `FILE.pem`, with its key in `FILE.key`: as older OpenSSL issues them,
-    /// and rcgen does not. It ends with the year before `until`.
+    /// Issues an X.509 v1 certificate, as older OpenSSL does and rcgen cannot, into `FILE.pem` and
+    /// `FILE.key`. It expires at the start of the year `until`.
     pub fn issue_version_one(&self, file: &str, until: i32) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
@@ -86,7 +86,7 @@ struct Element<'a> {
     content: &'a [u8],
 }
 
-/// The first element, and what stands behind it.
+/// Splits off the first DER element.
 fn element(der: &[u8]) -> (Element<'_>, &[u8]) {
     let (head, len) = match der[1] {
         short @ 0..0x80 => (2, usize::from(short)),

@@ -1,18 +1,20 @@
-//! Who doubts: harness, models, end-to-end, crash, chaos, benches.
+//! The harness shared by the end-to-end, crash and fault tests and the benchmarks.
 //!
-//! What lives here is shared by the test binaries and the benches, bottom up: [`rng`] (numbers from
-//! a seed), [`resp`] (a blocking client that knows nothing of Cairn's own codec, so that it can
-//! judge it), [`process`] (what the kernel says of a process), [`scratch`] (directories on each
-//! medium), [`mount`] (file systems of a test's own), [`tools`] (programs that may be missing),
-//! [`authority`] (certificates), [`pools`] (what stopped nodes hold), [`ports`] (for servers that start again where they were), [`node`] (a
-//! `cairn` process), [`balancer`] (one address for several servers), [`wall_clock`] (nodes whose machine's clock is off),
-//! [`writers`] (load that knows what a crash may leave of it), [`peer`] (a Redis or Valkey process),
-//! [`bench`] (loading, medians, tables), [`moment`] (writers whose data tell of one moment), [`load`] (many connections at once, measured), [`queues`] (clients that wait for elements, and who got what), [`soak`]
-//! (the long run against a model), [`http`] (the console's port), [`browser`] (pages as people see them),
-//! [`history`] (what clients did and saw), [`linearize`] (the judge
-//! of it), [`rig`] (clusters in network namespaces under fault, judged by it), [`generate`] (commands from a seed).
+//! - Environment: [`rng`] (seeded randomness), [`process`] (process statistics), [`scratch`]
+//!   (temporary directories), [`mount`] (private file systems), [`tools`] (optional programs),
+//!   [`authority`] (certificates), [`ports`] (ports that stay reserved across restarts),
+//!   [`wall_clock`] (clock skew).
+//! - Servers: [`node`] (a `cairn` process), [`peer`] (a Redis or Valkey process), [`balancer`] (a
+//!   load balancer), [`pools`] (the data of stopped nodes).
+//! - Clients: [`resp`] (blocking, and independent of Cairn's codec so that it can check it),
+//!   [`http`] (the console port), [`browser`] (rendered pages).
+//! - Workloads: [`writers`] (crash recovery), [`moment`] (point-in-time consistency), [`queues`]
+//!   (blocked clients), [`generate`] (random commands), [`soak`] (long runs against a model),
+//!   [`load`] (measured load), [`bench`] (loading, medians, tables).
+//! - Checking: [`history`] (client operations), [`linearize`] (the linearizability checker),
+//!   [`rig`] (fault injection in network namespaces).
 //!
-//! It knows the server only as a process. What links the server lies in `tests/sim`.
+//! This crate runs the server only as a process. Tests that link it are in `tests/sim`.
 #![forbid(unsafe_code)]
 
 pub mod artifacts;

@@ -1,4 +1,4 @@
-//! In 256 MB, 300,000 keys are read, then 250,000 new ones are written, again and again.
+//! In a 256 MB cache, each round reads 300,000 hot keys and then writes 250,000 new ones.
 
 use cairn_tests::bench::Table;
 use cairn_tests::cluster::{Cluster, call_ok};

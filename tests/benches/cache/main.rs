@@ -1,11 +1,12 @@
-//! A cache that is full, beside redis-server and Valkey:
+//! A full cache, compared with redis-server and Valkey:
 //!
-//! - `writes`: what new keys cost after the cache has turned over three times, and the longest wait;
-//! - `hot`: how many hot keys it misses, also right after `kill -9` and at a new leader;
-//! - `traces`: how many requests of real applications it misses under each policy;
+//! - `writes`: cost and maximum latency of new keys after the cache has turned over three times;
+//! - `hot`: miss rate of hot keys, including right after `kill -9` and a failover;
+//! - `traces`: miss rate on traces of real applications under each policy;
 //! - `soak`: an hour of mixed types, an index, snapshots and kills.
 //!
-//! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a row of `writes`.
+//! `cargo bench -p cairn-tests --bench cache`; `CAIRN_BENCH_ONLY` for one of these names, or for a
+//! row of `writes`.
 
 mod hot;
 mod soak;
@@ -70,7 +71,7 @@ fn keys(address: SocketAddr) -> u64 {
     ask(address, &["DBSIZE"]).parse().expect("a number")
 }
 
-/// A number of INFO.
+/// Returns a numeric INFO field.
 fn info(address: SocketAddr, field: &str) -> u64 {
     let text = ask(address, &["INFO"]);
     let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));

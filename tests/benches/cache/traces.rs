@@ -1,5 +1,6 @@
-//! Requests of real applications, from `shared/traces` beside the repository. One client asks for 16 keys at a time,
-//! and sets those that it misses. Each server gets the limit at which it holds a part of all keys.
+//! Replays traces of real applications, from `shared/traces` next to the repository. One client
+//! reads 16 keys at a time and sets those that miss. Each server's memory limit is calibrated to
+//! hold a given share of the keys.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +16,7 @@ const TRACES: [&str; 2] = ["orm-busy", "web12"];
 /// Requests that are taken from the beginning of a trace.
 const REQUESTS: usize = 1_000_000;
 const PIPELINE: usize = 16;
-/// The values of the keys that a cache has room for come to that.
+/// Total size of the values that fit in the cache.
 const VALUES_BYTES: usize = 8 << 20;
 
 pub(crate) fn measure() {

@@ -18,11 +18,11 @@ use tokio::net::TcpStream;
 
 use super::{ask, info, keys, programs, start};
 
-/// A cache that has not turned over three times by then is measured as it is, and the table says so.
+/// Time limit for turning the cache over three times. The table shows the turnover reached.
 const TURNING: Duration = Duration::from_secs(120);
 const PATIENCE: Duration = Duration::from_secs(20);
 const ROOM: &str = "8gb";
-/// A node with room is measured with about as many keys as 128 MB hold.
+/// Key count for rows without eviction: about as many as fit in 128 MB.
 const ROOMY_KEYS: u64 = 700_000;
 const SCRIPT: &str =
     "redis.call('HSET', KEYS[1], 'f', ARGV[1]) return redis.call('EXPIRE', KEYS[1], 1000)";
@@ -38,10 +38,10 @@ struct Row {
     medium: Medium,
     /// The first command alone fills the cache.
     mix: Mix,
-    /// The bytes of values, one after the other.
+    /// Value sizes in bytes, measured in order.
     sizes: &'static [usize],
     key_bytes: usize,
-    /// The percentage of keys that come once. The others are drawn from so many, by Zipf's law with this exponent.
+    /// Percentage of one-hit keys, then the key count and Zipf exponent of the others.
     keys: (u64, f64, f64),
 }
 
@@ -122,12 +122,12 @@ const ROWS: [Row; 14] = [
     ),
 ];
 
-/// The words of a command for each percent.
+/// One command per percentage point of the mix.
 type Commands = Vec<Vec<Vec<u8>>>;
 
 /// The load that connections send now.
 static LOAD: Mutex<(Row, Commands)> = Mutex::new((SET_EX, Vec::new()));
-/// Commands that were refused since the last line of the table.
+/// Error replies since the last table row.
 static ERRORS: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) fn measure() {
@@ -218,7 +218,7 @@ impl Row {
         let number = match rng.below(100) < once {
             true => rng.below(1 << 39),
             false => {
-                // The inverse of the law's continuous form.
+                // Inverse CDF of the continuous Zipf distribution.
                 let part = rng.below(1 << 40) as f64 / (1u64 << 40) as f64;
                 (1.0 + part * (count.powf(1.0 - alpha) - 1.0)).powf(1.0 / (1.0 - alpha)) as u64
             }

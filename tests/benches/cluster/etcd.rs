@@ -1,5 +1,5 @@
-//! etcd: three of its processes, and a client that speaks its gRPC over HTTP/2 and nothing more, so
-//! that etcd is not charged for the JSON gateway in front of it, nor for a slow client.
+//! A three-member etcd cluster and a minimal gRPC client, so that neither etcd's JSON gateway nor a
+//! slow client is measured.
 
 use std::future::Future;
 use std::io::{self, Read, Write};
@@ -37,10 +37,10 @@ impl Drop for Member {
 }
 
 impl Etcd {
-    /// Starts them with their data below `dir` and waits until one leads.
+    /// Starts the members with their data in `dir`, and waits for a leader.
     ///
     /// # Panics
-    /// They do not come up.
+    /// If they fail to start.
     pub fn start(program: &Path, dir: &Path) -> Etcd {
         let first = ports::claim(3);
         let addresses =
@@ -75,7 +75,7 @@ impl Etcd {
         self.members.iter().map(|member| member.process.id()).collect()
     }
 
-    /// Where the leader listens, and another member.
+    /// Returns the addresses of the leader and a follower.
     pub fn leader_and_follower(&self) -> [SocketAddr; 2] {
         [true, false].map(|leads| {
             let member = self.members.iter().find(|member| member.leads() == Some(leads));
@@ -85,7 +85,7 @@ impl Etcd {
 }
 
 impl Member {
-    /// What its status says; None while it does not answer or knows no leader.
+    /// Whether this member is the leader; `None` if it is unreachable or knows no leader.
     fn leads(&self) -> Option<bool> {
         let status = post(self.client, "/v3/maintenance/status").ok()?;
         let (own, leader) = (status["header"]["member_id"].as_str()?, status["leader"].as_str()?);
@@ -93,7 +93,7 @@ impl Member {
     }
 }
 
-/// Asks the gateway, with an empty request.
+/// Posts an empty request to the JSON gateway.
 fn post(address: SocketAddr, path: &str) -> io::Result<Value> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
@@ -105,17 +105,17 @@ fn post(address: SocketAddr, path: &str) -> io::Result<Value> {
     serde_json::from_str(body).map_err(io::Error::other)
 }
 
-/// How often a call is made again that fails.
+/// Maximum retries of a failed call.
 const TRIES: u32 = 5;
 
-/// A connection, which carries a batch's calls side by side.
+/// A connection that runs a batch's calls concurrently.
 struct Grpc {
     calls: SendRequest<Bytes>,
     shape: Shape,
     value: Vec<u8>,
 }
 
-/// To etcd. A batch is as many calls at once.
+/// Connects to etcd. A pipeline becomes that many concurrent calls.
 pub fn grpc(address: SocketAddr, shape: Shape) -> OpenFuture {
     Box::pin(async move { Ok(Box::new(Grpc::open(address, shape).await?) as Box<dyn Client>) })
 }
@@ -139,7 +139,7 @@ impl Client for Grpc {
             let least = if self.shape.command == Command::Get { self.value.len() } else { 0 };
             for (answer, (method, body)) in sent.into_iter().zip(&calls) {
                 let mut len = answer.await;
-                // It gives up what it has not got round to in time: asked again, that counts once.
+                // etcd times requests out under load. A retried request counts once.
                 for _ in 0..TRIES {
                     if len.is_ok() {
                         break;
@@ -192,15 +192,15 @@ impl Grpc {
     async fn open(address: SocketAddr, shape: Shape) -> io::Result<Grpc> {
         let stream = tokio::net::TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // Short answers that wait to be looked at are no attack here.
+        // Many small unread frames must not trigger h2's flood protection.
         let made = h2::client::Builder::new().data_frame_budget(1 << 30).handshake(stream).await;
         let (calls, connection) = made.map_err(io::Error::other)?;
-        // It ends with the last call that could be made on it.
+        // The task ends when the last request handle is dropped.
         tokio::task::spawn_local(connection);
         Ok(Grpc { calls, shape, value: value(1, 1) })
     }
 
-    /// Sends a call; what is returned waits for its answer, and says how long that is.
+    /// Sends a call. The returned future yields the response length.
     async fn call(
         &mut self,
         method: &str,
@@ -218,8 +218,7 @@ impl Grpc {
     }
 }
 
-/// Reads an answer to its end: gRPC says there how the call went, or, where nothing else is said, at
-/// its beginning.
+/// Reads a whole response. The gRPC status is in the trailers, or in the headers if there are none.
 async fn receive(answer: http::Response<h2::RecvStream>) -> io::Result<usize> {
     let (head, mut body) = answer.into_parts();
     let mut len = 0;

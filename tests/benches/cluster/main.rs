@@ -1,28 +1,27 @@
-//! What do three nodes cost and give, and what does a lone one pay for Raft?
+//! Performance of three nodes, and the overhead of Raft on a standalone node.
 //!
-//! - `three-memory`, `three-file`: SET and GET through the leader and through a follower of three
-//!   nodes on this machine, with 1, 50 and 256 connections and pipelines of 1 and 16; beside etcd
-//!   and beside redis-server with two replicas.
-//! - `lone-memory`, `lone-file`: a node by itself beside a build from before Raft, whose binary
-//!   `CAIRN_OLD` names (89a3178 is the last commit of that kind which builds as it stands).
+//! - `three-memory`, `three-file`: SET and GET through the leader and a follower of three local
+//!   nodes, with 1, 50 and 256 connections and pipelines of 1 and 16; compared with etcd and with
+//!   redis-server with two replicas.
+//! - `lone-memory`, `lone-file`: a standalone node compared with a build without Raft, whose binary
+//!   `CAIRN_OLD` names (89a3178 is the last such commit that builds unmodified).
 //!
-//! What is compared with what: cairn acknowledges a write when a majority has it, each at the
-//! durability of its medium, and reads are linearizable; `READONLY` reads are not. etcd promises the
-//! same of writes and of reads, and is asked over its own gRPC by a bare HTTP/2 client, a connection
-//! for each of ours; a pipeline of 16 is 16 calls at once on one connection, for it has no other.
-//! redis-server promises less: behind each batch `WAIT 1 0` waits until one replica has received
-//! it, synced or not, and a failover may lose it all the same; its GETs come from the master, or,
-//! as old as they may be, from a replica. On files everybody syncs each write (etcd always does,
-//! on tmpfs too).
+//! The guarantees differ. Cairn acknowledges a write once a majority has it, each with the
+//! durability of its storage, and reads are linearizable unless `READONLY`. etcd guarantees the
+//! same. It is called over gRPC by a bare HTTP/2 client with the same number of connections;
+//! lacking pipelines, it gets 16 concurrent calls per connection. redis-server guarantees less:
+//! `WAIT 1 0` after each batch waits until one replica has received it, synced or not, and a
+//! failover may still lose it. Its GETs come from the master or, possibly stale, from a replica. On
+//! files all servers sync every write (etcd does so on tmpfs too).
 //!
-//! The servers take turns within each round, in another order each time; shown are medians of the
-//! rounds. All of them and the load generator (one thread) share the machine, so processor time
-//! says more than throughput: `CPU us/op` is user and system time of ALL processes of a cluster for
-//! one operation. p50 and p99 are of a whole batch of the pipeline's length.
+//! The server order rotates each round; results are medians over the rounds. All servers and the
+//! single-threaded load generator share the machine, so CPU time is a better measure than
+//! throughput: `CPU us/op` is the user and system time of ALL of a cluster's processes per
+//! operation. p50 and p99 are latencies of a whole pipeline.
 //!
 //! `cargo bench -p cairn-tests --bench cluster`; `CAIRN_BENCH_ONLY` (one of the names above),
-//! `CAIRN_BENCH_SECONDS` (1) for each measurement, `CAIRN_BENCH_ROUNDS` (3), `CAIRN_SEED` for the
-//! keys that are drawn.
+//! `CAIRN_BENCH_SECONDS` (1) per measurement, `CAIRN_BENCH_ROUNDS` (3), `CAIRN_SEED` for the random
+//! keys.
 
 mod etcd;
 mod replicated;
@@ -41,7 +40,7 @@ use cairn_tests::tools::{self, REDIS_REMEDY};
 use etcd::Etcd;
 use replicated::Replicated;
 
-/// Keys that are there, and are set and got.
+/// Number of preloaded keys.
 const KEYS: u64 = 100_000;
 const ETCD_REMEDY: &str = "apt-get install etcd-server";
 
@@ -65,7 +64,7 @@ fn main() {
     }
 }
 
-/// Somebody under measurement, on one of the ways to it.
+/// A system under test, and how to connect to it.
 struct Contestant<'a> {
     name: String,
     address: SocketAddr,
@@ -94,7 +93,7 @@ fn shapes(command: Command, connections: &[u64], seed: u64) -> Vec<Shape> {
     connections.iter().flat_map(with).collect()
 }
 
-/// Measures all in turn, and adds a row for each, beside those that `beside` names.
+/// Measures each contestant, and adds a row with its ratios to the baselines named in `beside`.
 fn contest(what: Shape, contestants: &[Contestant<'_>], beside: &[&str], table: &mut Table) {
     let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); contestants.len()];
     for round in 0..rounds(3) as usize {
@@ -159,7 +158,7 @@ fn three(medium: Medium, seed: u64) {
     let cluster = cluster.started();
     let leader = cluster.leader();
     let addresses = [cluster.node(leader), cluster.node((leader + 1) % 3)].map(Node::address);
-    // Once it takes a write there is nothing to wait for.
+    // A node is ready once it accepts a write.
     addresses.iter().for_each(|address| drop(call_ok(*address, &["SET", "ready", "1"])));
     let etcd = Etcd::start(&etcd, dirs[1].path());
     let etcd_at = etcd.leader_and_follower();

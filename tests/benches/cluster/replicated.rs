@@ -15,10 +15,10 @@ pub struct Replicated {
 }
 
 impl Replicated {
-    /// Starts them with their data below `dir` and waits until both replicas are in step.
+    /// Starts the servers with their data in `dir`, and waits until both replicas are in sync.
     ///
     /// # Panics
-    /// They do not come up.
+    /// If they fail to start.
     pub fn start(program: &Path, dir: &Path, medium: Medium) -> Replicated {
         let mut args = vec!["--save", "", "--repl-diskless-sync-delay", "0", "--appendonly"];
         args.extend(match medium {
@@ -49,7 +49,7 @@ impl Replicated {
         self.servers.iter().map(Peer::pid).collect()
     }
 
-    /// Where the master listens, and a replica.
+    /// Returns the addresses of the master and a replica.
     pub fn master_and_replica(&self) -> [SocketAddr; 2] {
         [self.servers[0].address(), self.servers[1].address()]
     }

@@ -1,12 +1,14 @@
-//! The cost of queues, locks, rate limiters, long values and the common commands, beside redis-server and Valkey in
-//! the same run:
+//! The cost of queues, locks, rate limiters, large values and common commands, compared with
+//! redis-server and Valkey in the same run:
 //!
-//! - each row of `rows.rs`, by 50 clients that send 1 and 16 requests at a time;
-//! - `hand-over`: BRPOP of clients that wait, until each has what another one pushes;
-//! - `long`: SET and GET of 1 and 4 MiB by four clients, and how long a fifth waits for a short GET meanwhile.
+//! - each row of `rows.rs`, with 50 clients and pipelines of 1 and 16;
+//! - `hand-over`: delivery of pushed elements to clients blocked in BRPOP;
+//! - `long`: SET and GET of 1 and 4 MiB by four clients, and a fifth client's latency for small
+//!   GETs.
 //!
-//! `cargo bench -p cairn-tests --bench coordination`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_ONLY` (a part of the
-//! names above), `CAIRN_VALKEY` (a valkey-server to use), `CAIRN_OLD` (an older build to compare with).
+//! `cargo bench -p cairn-tests --bench coordination`; `CAIRN_BENCH_ROUNDS` (3), `CAIRN_BENCH_ONLY`
+//! (part of a name above), `CAIRN_VALKEY` (a valkey-server to use), `CAIRN_OLD` (an older build to
+//! compare with).
 
 mod rows;
 
@@ -29,14 +31,14 @@ use tokio::net::TcpStream;
 use rows::{ROWS, Row};
 
 const CLIENTS: u64 = 50;
-/// Requests at a time, each with the SETs that one measurement makes.
+/// Pipeline depth, and the work of one measurement in SETs.
 const PIPELINES: [(u64, u64); 2] = [(1, 40_000), (16, 400_000)];
-/// Elements that are handed over in one measurement.
+/// Elements delivered per measurement.
 const ELEMENTS: usize = 5_000;
-/// Clients with long values, and the MiB that each moves in one measurement.
+/// Clients with large values, and the MiB that each transfers per measurement.
 const LONG_CLIENTS: u64 = 4;
 const LONG_MIB: usize = 96;
-/// So long a server takes to have clients wait that have asked to.
+/// Time for a server to block the clients that sent BRPOP.
 const SETTLE: Duration = Duration::from_micros(300);
 
 fn main() {
@@ -45,7 +47,7 @@ fn main() {
     let mut table = Comparison::default();
     for row in ROWS {
         for (pipeline, sets) in PIPELINES {
-            // One at a time, the network's share is the same for all rows.
+            // Without pipelining, the network cost is the same for all rows.
             let weight = if pipeline == 1 { row.weight.div_ceil(10) } else { row.weight };
             let turns = sets / weight / (CLIENTS * pipeline);
             let name = format!("{} P{pipeline}", row.name);
@@ -103,7 +105,7 @@ fn ask(server: &Server, row: &Row, pipeline: u64, turns: u64) -> Sample {
     Sample::of(server, requests, || run_all(clients)).1
 }
 
-/// A measurement, and the p99 of short GETs beside it in milliseconds.
+/// Measures large values. Also returns the p99 latency of concurrent small GETs, in ms.
 fn long(server: &Server, command: &str, mib: usize) -> (Sample, f64) {
     let turn = |command: &str, client: u64| {
         let value = (command == "SET").then(|| vec![b'v'; mib << 20]);
@@ -141,7 +143,7 @@ fn run_all(clients: impl IntoIterator<Item = impl Future<Output = io::Result<()>
     }
 }
 
-/// Sends each turn when the one before is answered. No reply may be an error, or say that nothing was found.
+/// Sends each pipeline after the previous one is answered. No reply may be an error or null.
 async fn converse(address: SocketAddr, turns: impl Iterator<Item = &Turn>) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -166,8 +168,7 @@ async fn converse(address: SocketAddr, turns: impl Iterator<Item = &Turn>) -> io
     Ok(())
 }
 
-/// Clients wait for elements of a list. Once all do another pushes one for each, and the time counts until
-/// they have them.
+/// Blocks clients on a list, then times pushing and delivering one element to each.
 fn hand_over(server: &Server, clients: usize) -> Sample {
     let open = || Conn::open(server.address).expect("it listens");
     open().call(&["FLUSHALL"]).expect("answered");

@@ -14,7 +14,7 @@ const RELEASE: &str = "
     redis.call('del', KEYS[1])
     return 1
 ";
-/// As the package `limits` counts in fixed windows.
+/// The fixed-window script of the `limits` package.
 const LIMITER: &str = "
     local current
     local amount = tonumber(ARGV[2])
@@ -25,9 +25,9 @@ const LIMITER: &str = "
     return current
 ";
 
-/// Different keys, fields or members that a row names.
+/// Number of distinct keys, fields or members that a row uses.
 const NAMES: u64 = 100_000;
-/// Places in a square of ten degrees.
+/// Number of geo members, in a square of ten degrees.
 const PLACES: u64 = 20_000;
 
 /// One kind of request.
@@ -41,7 +41,7 @@ pub struct Row {
     data: Data,
 }
 
-/// The data that an empty server gets before it is asked.
+/// The data loaded before a measurement.
 #[derive(Clone, Copy)]
 enum Data {
     Nothing,
@@ -94,7 +94,7 @@ pub const ROWS: &[Row] = &[
     row("MULTI of ten", TEN, 10, Data::Nothing),
 ];
 
-/// A command of a pattern, for the request of this number.
+/// Expands a command pattern for request `number`.
 fn words(pattern: &str, number: u64, sha: &str) -> Vec<Vec<u8>> {
     let drawn = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
     let word = |word: &str| match word {
@@ -120,7 +120,8 @@ impl Row {
         self.request.split(';').map(move |pattern| words(pattern, number, sha))
     }
 
-    /// Empties a server, and gives it the data for so many requests; the name of the row's script.
+    /// Flushes the server and loads the data for `requests` requests. Returns the SHA of the row's
+    /// script.
     pub fn prepare(&self, address: SocketAddr, requests: u64) -> String {
         let mut conn = Conn::open(address).expect("it listens");
         let mut call = |words: &[&str]| conn.call(words).expect("answered").text();

@@ -30,8 +30,8 @@ fn selected(address: SocketAddr, db: u64) -> Conn {
     conn
 }
 
-/// Does `work` beside one client that overwrites `count` keys of the database, and one that reads in another.
-/// Returns the times of that one's GETs.
+/// Runs `work` while one client overwrites `count` keys of the database and another reads a
+/// different database. Returns the reader's latencies.
 fn under_load(node: &Node, count: u64, work: impl FnOnce()) -> Vec<f64> {
     let (address, over) = (node.address(), &AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -40,7 +40,7 @@ fn under_load(node: &Node, count: u64, work: impl FnOnce()) -> Vec<f64> {
             while !over.load(Ordering::Relaxed) {
                 let set = |n| {
                     let value = value(n, 7);
-                    // Values of many sizes leave slabs for evacuation.
+                    // Mixed value sizes fragment slabs, which triggers compaction.
                     vec![b"SET".to_vec(), key(n), value.repeat(1 + usize::from(value[0] % 3))]
                 };
                 let sets: Vec<_> = (0..16).map(|_| set(rng.below(count))).collect();

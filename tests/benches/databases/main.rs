@@ -59,7 +59,7 @@ fn timed(conn: &mut Conn, line: &str) -> (Reply, f64) {
     (reply, start.elapsed().as_secs_f64() * 1e6)
 }
 
-/// Of times in microseconds: the median, the 99th percentile and the longest.
+/// Formats the median, p99 and maximum of latencies in microseconds.
 fn spread(mut times: Vec<f64>) -> String {
     times.sort_by(f64::total_cmp);
     let at = |percent: usize| times[(times.len() - 1) * percent / 100];

@@ -107,7 +107,7 @@ pub fn names(node: Node, count: u64, figures: &mut Figures) {
     restart(node, &format!("CAIRN.IN {} GET k", name(count - 1)), figures);
 }
 
-/// Microseconds of the node's processor time for each of many reads.
+/// Returns the node's CPU time per request, in microseconds.
 fn read(node: &Node, db: u64, pipeline: u64, request: &dyn Fn(&mut Rng) -> Vec<Vec<u8>>) -> f64 {
     let (mut conn, mut rng) = (node.connect(), Rng::new(db));
     timed(&mut conn, &format!("SELECT {db}"));

@@ -1,8 +1,9 @@
-//! Operations for each second of processor time, from a lone node to 16 shards on three nodes, beside Redis Cluster.
+//! Operations per CPU second, from a standalone node to 16 shards on three nodes, compared with
+//! Redis Cluster.
 //!
-//! All servers run from the start, and get short slices of load in turns. A ratio compares slices of the same round,
-//! since the machine's speed drifts. `CAIRN_OLD` names a second build. `CAIRN_BENCH_ROUNDS` (5) and
-//! `CAIRN_BENCH_SECONDS` (0.3) say how many slices there are, and how long.
+//! All servers run throughout and get short slices of load in turn. A ratio compares slices of the
+//! same round, since the machine's speed drifts. `CAIRN_OLD` names a second build.
+//! `CAIRN_BENCH_ROUNDS` (5) and `CAIRN_BENCH_SECONDS` (0.3) set the number and duration of slices.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const REDIS_SHARDS: usize = 6;
 const SLOTS: usize = 16384;
 
-/// A column: its name, how many of the connections write, and the requests that each sends at a time.
+/// The columns: name, number of writing connections, and pipeline depth.
 const LOADS: [(&str, u64, u64); 5] = [
     ("SET x 1", CONNECTIONS, 1),
     ("SET x 16", CONNECTIONS, 16),
@@ -87,7 +88,7 @@ struct Row {
     is_old: bool,
     clients: Clients,
     pids: Vec<u32>,
-    /// For each load, one a round.
+    /// One sample per load and round.
     samples: [Vec<Sample>; LOADS.len()],
 }
 
@@ -256,7 +257,7 @@ fn is_even(address: SocketAddr) -> bool {
         && led.values().all(|count| *count >= shards.len() / 3)
 }
 
-/// The median, with the least and the greatest.
+/// Formats the median, minimum and maximum.
 fn cell(mut values: Vec<f64>, digits: usize) -> String {
     values.sort_by(f64::total_cmp);
     let (least, most) = (values[0], values[values.len() - 1]);

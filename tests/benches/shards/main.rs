@@ -1,7 +1,7 @@
-//! What it costs to spread data over shards, and what another node adds.
+//! The cost of sharding, and the effect of adding a node.
 //!
-//! `cargo bench -p cairn-tests --bench shards`; `CAIRN_BENCH_KEYS` (1,000,000),
-//! `CAIRN_BENCH_ONLY` (`spread`, `restart`, `ports`, `grow` or [`cost`]).
+//! `cargo bench -p cairn-tests --bench shards`; `CAIRN_BENCH_KEYS` (1,000,000), `CAIRN_BENCH_ONLY`
+//! (`spread`, `restart`, `ports`, `grow` or [`cost`]).
 
 mod cost;
 
@@ -22,7 +22,7 @@ use cairn_tests::{ports, tools};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 const CLIENTS: u64 = 4;
-/// For how long clients are measured with nothing beside them.
+/// Duration of the baseline measurement.
 const AT_REST: Duration = Duration::from_secs(5);
 
 fn main() {
@@ -80,7 +80,7 @@ impl Writing {
         Writing { stop, count, longest_us, since: Instant::now(), threads }
     }
 
-    /// Writes a second, and the longest that one took in milliseconds, since this was last asked.
+    /// Returns writes per second and the maximum latency in ms since the last call.
     fn lap(&mut self) -> (f64, f64) {
         let took = std::mem::replace(&mut self.since, Instant::now()).elapsed();
         let count = self.count.swap(0, Ordering::Relaxed) as f64;
@@ -99,7 +99,7 @@ fn with_keys(scratch: &Scratch, keys: u64, shards: &str) -> Node {
     options.start()
 }
 
-/// One shard into sixteen, while clients write.
+/// Reshards from 1 to 16 shards under write load.
 fn spread(keys: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let node = with_keys(&scratch, keys, "1");
@@ -122,7 +122,7 @@ fn spread(keys: u64) {
     );
 }
 
-/// Sixteen shards with so many keys each: killed, and started again.
+/// Kills and restarts a node with 16 shards of `keys` keys each.
 fn restart(keys: u64) {
     let scratch = Scratch::new(Medium::Memory);
     let node = with_keys(&scratch, 16 * keys, "16");
@@ -140,7 +140,7 @@ fn restart(keys: u64) {
     let start = Instant::now();
     let node = options.set("port", &address.port().to_string()).start();
     let first = start.elapsed();
-    // Some of each shard.
+    // Sample keys from every shard.
     for n in 0..1000 {
         let key = format!("key:{}", n * (16 * keys / 1000));
         assert_eq!(call_ok(node.address(), &["STRLEN", &key]).int(), Some(100));
@@ -153,7 +153,8 @@ fn restart(keys: u64) {
     );
 }
 
-/// One command at a time and 16, to one shard, to 16, to any node of three, and to the node that leads.
+/// Measures pipelines of 1 and 16 against one shard, 16 shards, any node of three, and the direct
+/// ports.
 fn ports() {
     let Some(benchmark) = tools::find("redis-benchmark", tools::REDIS_REMEDY) else { return };
     let scratches = [(); 3].map(|()| Scratch::new(Medium::Memory));

@@ -1,4 +1,4 @@
-//! Segments of the log: looked at, opened, replayed, appended to.
+//! Log segments: inspect, open, replay and append.
 #![no_main]
 
 use std::sync::OnceLock;

@@ -1,8 +1,10 @@
-//! `#[needs(redis, python)]` above `#[test]` ignores the test, with the reason, where the machine lacks one of them.
-//! A test that needs root or pip is always ignored. `tests/full` runs ignored tests too.
+//! `#[needs(redis, python)]` above `#[test]` ignores the test, with a reason, if the machine lacks
+//! a prerequisite. A test that needs root or pip is always ignored. `tests/full` runs ignored tests
+//! too.
 //!
-//! The machine is asked when the test is compiled. A macro does that and no build script, so the product is never
-//! compiled again for it. `touch tests/needs/src/lib.rs` has the next build ask again.
+//! The machine is probed at compile time, by a macro rather than a build script, so that the
+//! product is never rebuilt for it. `touch tests/needs/src/lib.rs` makes the next build probe
+//! again.
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 
 use proc_macro::TokenStream;
 
-/// Ignores the test below it where the machine lacks something that it names.
+/// Ignores the test if the machine lacks one of the named prerequisites.
 #[proc_macro_attribute]
 pub fn needs(names: TokenStream, test: TokenStream) -> TokenStream {
     static PROBED: Mutex<BTreeMap<String, (bool, &str)>> = Mutex::new(BTreeMap::new());
@@ -35,7 +37,8 @@ pub fn needs(names: TokenStream, test: TokenStream) -> TokenStream {
     [ignore.parse().expect("an attribute"), test].into_iter().collect()
 }
 
-/// Whether the quick tier may count on it, and what to call it. No probe changes the machine.
+/// Returns whether a prerequisite is available to the quick tier, and its description. Probes have
+/// no side effects.
 fn probe(name: &str) -> (bool, &'static str) {
     match name {
         "chromium" => (has("chromium"), "chromium"),

@@ -1,12 +1,12 @@
-//! Load for a node whose power will be cut, and the judge of what it kept: a client without
-//! dependencies, so that it links statically and runs in an initramfs.
+//! Load generator and checker for power-loss tests. It has no dependencies, so that it links
+//! statically and runs in an initramfs.
 //!
-//! `nvdimm_load ADDRESS write` writes until it is killed. Each writer sends batches; batch `n` of
-//! writer `w` overwrites a string, sets a field of a hash, and appends `n` to a list. Once all of
-//! it is acknowledged, `ack w n` goes to standard output.
-//! `nvdimm_load ADDRESS verify w:n,w:n...` tells whether everything acknowledged is there, with the
-//! value that was written, and nothing that was never written. At most the batches that were on
-//! their way may be there beyond that.
+//! `nvdimm_load ADDRESS write` writes until it is killed. Batch `n` of writer `w` overwrites a
+//! string, sets a hash field, and appends `n` to a list. Once it is acknowledged, `ack w n` is
+//! printed.
+//!
+//! `nvdimm_load ADDRESS verify w:n,w:n...` checks that every acknowledged write is present with its
+//! value, and that nothing else is, except batches that were in flight.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -21,8 +21,7 @@ const AHEAD: u64 = 16;
 /// Strings and fields that a writer overwrites in turn.
 const PLACES: u64 = 300;
 
-/// What batch `n` of writer `w` puts into string and field: its numbers, and filling that depends
-/// on them.
+/// Returns the value of batch `n` of writer `w`: both numbers, then deterministic padding.
 fn value(w: u64, n: u64) -> Vec<u8> {
     let mut text = format!("{w}:{n}:").into_bytes();
     let len = text.len() + (n * 37 % 1500) as usize;
@@ -101,7 +100,7 @@ fn names(w: u64, n: u64) -> [String; 4] {
 
 fn write(address: &str, w: u64) -> Result<()> {
     let mut client = Client::new(address)?;
-    // The list has one element a batch, so it tells where to go on.
+    // The list has one element per batch, so its length is the resume point.
     let mut next = client.number(&[b"LLEN", format!("l:{w}").as_bytes()])?;
     loop {
         for n in next..next + AHEAD {
@@ -109,7 +108,7 @@ fn write(address: &str, w: u64) -> Result<()> {
             let value = value(w, n);
             client.push(&[b"SET", string.as_bytes(), &value]);
             client.push(&[b"HSET", hash.as_bytes(), field.as_bytes(), &value]);
-            // Last, for the list is what says how far the writer came.
+            // Last, because the list records the writer's progress.
             client.push(&[b"RPUSH", list.as_bytes(), n.to_string().as_bytes()]);
         }
         client.send()?;
@@ -145,8 +144,7 @@ fn verify(client: &mut Client, w: u64, acked: u64) -> Result<u64> {
     Ok(there)
 }
 
-/// String and field hold what the last batch that wrote them put there: one of those acknowledged
-/// last or sent later.
+/// Checks that the string and field hold the last acknowledged value or a later one.
 fn verify_place(client: &mut Client, w: u64, place: u64, acked: u64, there: u64) -> Result<()> {
     let [string, hash, field, _] = names(w, place);
     let found = [

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 /// A vector of 384 floats.
 const ROW_BYTES: usize = 1536;
 const ROWS_A_LOOKUP: usize = 1000;
-/// An HSET of so many stays below a megabyte.
+/// An HSET of this many rows stays below a megabyte.
 const ROWS_A_WRITE: u64 = 500;
 /// A row that is a key has these fields, of equal lengths.
 const FEATURES: [&[u8]; 4] = [b"feat", b"ure1", b"ure2", b"_ts_"];
 const ZIPF_EXPONENT: f64 = 0.99;
 /// A prime. Ranks are multiplied by it, so that hot rows do not share pages.
 const SCATTER: u64 = 2_654_435_761;
-/// Between two commands of a neighbour.
+/// Delay between a neighbour's commands.
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
@@ -154,7 +154,7 @@ fn time_until(end: Instant, pause: Duration, mut call: impl FnMut()) -> Vec<f64>
     times_ms
 }
 
-/// Another client, who only uses one short key.
+/// Runs a concurrent client that uses one small key, and returns its latencies.
 fn neighbour(address: &str, end: Instant, words: &[&[u8]], reply: char) -> Vec<f64> {
     let mut client = Client::connect(address);
     time_until(end, NEIGHBOUR_PAUSE, || {

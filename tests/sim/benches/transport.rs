@@ -1,8 +1,8 @@
-//! What does a call from node to node cost? Two nodes in this process, on this machine's loopback:
-//! calls of 100 bytes with 1, 64 and 256 in flight, bulk in chunks of 1 MiB, heartbeats beside that
-//! bulk, and the same over plain TCP. CPU is that of both sides and the caller.
+//! The cost of node-to-node calls, between two in-process nodes over loopback: 100-byte calls with
+//! 1, 64 and 256 in flight, bulk transfer in 1 MiB chunks, heartbeats during bulk transfer, and
+//! plain TCP for comparison. CPU time includes both sides and the caller.
 //!
-//! `cargo bench -p cairn-sim --bench transport`; `CAIRN_BENCH_SECONDS` (3) for each measurement,
+//! `cargo bench -p cairn-sim --bench transport`; `CAIRN_BENCH_SECONDS` (3) per measurement,
 //! `CAIRN_BENCH_ONLY` (`QUIC`, `TCP`, `bulk`, `heartbeat`).
 
 use std::io::{Read, Write};
@@ -26,10 +26,10 @@ use cairn_tests::bench::{self, Table, is_wanted};
 
 const SMALL_BYTES: usize = 100;
 const CHUNK_BYTES: usize = 1 << 20;
-/// Chunks on their way at once.
+/// Chunks in flight.
 const CHUNKS: usize = 4;
 const DEADLINE: Duration = Duration::from_secs(10);
-/// As often as nodes send them.
+/// The interval between heartbeats.
 const BEAT: Duration = Duration::from_millis(10);
 
 fn main() {
@@ -66,13 +66,13 @@ fn cpu_us() -> f64 {
     (user + system) * 1e6
 }
 
-/// A hundredth of the sorted `times` each, in microseconds.
+/// Formats a percentile of the sorted `times`, in microseconds.
 fn percentile(times: &[Duration], percent: usize) -> String {
     let at = (times.len() * percent / 100).min(times.len() - 1);
     times[at].as_micros().to_string()
 }
 
-/// How long each call took, of `in_flight` at once, until the time given.
+/// Keeps the given number of calls in flight until the deadline, and returns their latencies.
 type Calls = fn(usize, Instant) -> Vec<Duration>;
 
 fn measure(table: &mut Table, name: &str, in_flight: usize, calls: Calls) {
@@ -227,7 +227,7 @@ fn quic_bulk(end: Instant) -> usize {
     send_chunks(from, move || Instant::now() < end)
 }
 
-/// Sends chunks while it is told to go on; returns how many were taken.
+/// Sends chunks while `goes_on` returns true. Returns the number acknowledged.
 fn send_chunks(
     from: SharedTransport,
     goes_on: impl Fn() -> bool + Clone + Send + 'static,
@@ -252,7 +252,7 @@ fn send_chunks(
     senders.into_iter().map(|sender| runtime.block_on(sender).expect("a sender")).sum()
 }
 
-/// A connection, and the address of whoever answers it with `answer`.
+/// Returns a connection to a new thread that serves it with `answer`.
 fn tcp(answer: fn(TcpStream)) -> TcpStream {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let listener = TcpListener::bind(any).expect("a listener");

@@ -1,4 +1,4 @@
-//! Bugs put in, to see them caught: those that can be without a switch in the product.
+//! Injected bugs that test the checkers. None needs a switch in the product.
 
 use std::io;
 use std::path::Path;
@@ -16,26 +16,25 @@ use cairn_store::layout::pool::{SUPERBLOCK, SUPERBLOCK_AT};
 use cairn_store::log::medium::{LogFile, LogMedium};
 use cairn_store::pool::{Copy, Superblock};
 
-/// Something that is wrong with a cluster.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// The disk says that batches are synced which are not: entries are acknowledged before they are
-    /// durable.
+    /// The disk ignores syncs, so entries are acknowledged before they are durable.
     SyncIgnored,
     /// Votes are answered before they are durable.
     VoteNotSynced,
-    /// A leader reads and answers by a lease at which it looked before it read, and not after.
+    /// A leader checks its lease before a read, but not after.
     LeaseLookedAtBefore,
-    /// A member that was started anew votes at once, as if it had promised nothing before.
+    /// A restarted member votes immediately, ignoring any lease it granted.
     LeaseForgotten,
-    /// Of a peer's pool that takes the place of a member's own only a part is durable.
+    /// Only part of an installed snapshot is durable.
     SnapshotHalf,
-    /// A pool that is opened after a power loss goes on with the epoch behind its root, whether or not
-    /// a commit of that number was cut short.
+    /// After a power loss, a pool resumes at the epoch after its root, even if an interrupted
+    /// checkpoint used that number.
     EpochReused,
-    /// A machine that stood still has nothing that tells it so.
+    /// A paused machine cannot detect the pause.
     PauseUnseen,
-    /// A leader takes a batch that comes again for a new one.
+    /// A leader treats a retried batch as new.
     RepetitionUnseen,
     /// A follower reads its own state although the leader's is newer.
     FollowerBehind,
@@ -46,7 +45,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Bug; 11] = [
         Bug::SyncIgnored,
         Bug::VoteNotSynced,
@@ -62,11 +61,11 @@ impl Bug {
     ];
 }
 
-/// Has a pool's bytes say that no epoch above its root was ever begun.
+/// Rewrites the superblocks as if no epoch after the root had been started.
 pub fn forget_epochs(pool: &mut [u8]) {
     for at in SUPERBLOCK_AT {
         let Some(bytes) = pool.get_mut(at as usize..at as usize + SUPERBLOCK) else { continue };
-        // A copy that a crash has torn stays as it is.
+        // Leave a torn copy unchanged.
         if let Ok(Copy::Good(says)) = Superblock::decode(bytes, Path::new("simulated")) {
             let epoch = says.epoch;
             bytes.copy_from_slice(&Superblock { ceiling: epoch, ..*says }.encode());
@@ -74,7 +73,7 @@ pub fn forget_epochs(pool: &mut [u8]) {
     }
 }
 
-/// Takes the names off the operations of a forwarded batch.
+/// Strips the dedup ids from a forwarded batch.
 pub fn without_names(commands: Commands) -> Commands {
     change_each(commands, |op| set_once(op, 0, None))
 }
@@ -100,7 +99,7 @@ fn change_each(commands: Commands, change: impl Fn(&mut Vec<u8>)) -> Commands {
     Commands { steps: steps.into(), ..commands }
 }
 
-/// Has a read index name the state of the follower that asked, where the bug wants that.
+/// Replaces a read index with the follower's own applied index, if `bug` calls for it.
 pub fn misled(told: Forwarded, bug: Bug, follower: &Replica) -> Forwarded {
     let Forwarded::Done { count, flags, payload } = told else { return told };
     let own = LogId { term: follower.term(), index: follower.applied() };
@@ -114,11 +113,11 @@ pub fn misled(told: Forwarded, bug: Bug, follower: &Replica) -> Forwarded {
     Forwarded::Done { count, flags, payload: encode_answers(&answers) }
 }
 
-/// A medium that syncs what is written at once, but for batches that begin with a vote.
+/// Log storage that syncs every write immediately, except batches that begin with a vote.
 pub struct VoteLoser(Arc<dyn LogMedium>);
 
 impl VoteLoser {
-    /// Over a real one.
+    /// Wraps `medium`.
     pub fn over(medium: Arc<dyn LogMedium>) -> Arc<dyn LogMedium> {
         Arc::new(VoteLoser(medium))
     }

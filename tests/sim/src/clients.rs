@@ -1,5 +1,5 @@
-//! Clients: each does one operation after the other on a few keys, through whichever node it likes,
-//! and writes no value that anybody has written before.
+//! Simulated clients. Each runs sequential operations on a few keys through random nodes, and
+//! writes unique values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use super::trace::Event;
 use super::workloads::Workload;
 use super::world::{World, mortal, on_behalf_of};
 
-/// For so long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Its read is rehearsed, and only its write is logged. No other write may come between the two.
+/// The read happens in a dry run, and only the write is logged. No other write may come between
+/// them.
 const SWAP: &str =
     "local\twas=redis.call('GET',KEYS[1])redis.call('SET',KEYS[1],ARGV[1])return(was)";
 
-/// What clients did and saw.
+/// The history of client operations.
 #[derive(Clone, Default)]
 pub struct History(Arc<Mutex<Operations>>);
 
@@ -45,7 +45,7 @@ struct Operations {
 }
 
 impl History {
-    /// All of it.
+    /// Returns all operations, including pending writes.
     pub fn operations(&self) -> Vec<Operation> {
         let operations = self.0.lock();
         operations.all.iter().chain(operations.open.values()).copied().collect()
@@ -62,7 +62,7 @@ impl History {
         operations.open.extend(write.wrote.map(|value| (value, write.unanswered())));
     }
 
-    /// A write was not executed.
+    /// Discards a write that was not executed.
     fn take_back(&self, value: Value) {
         self.0.lock().open.remove(&value);
     }
@@ -76,20 +76,19 @@ impl History {
     }
 }
 
-/// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Does {
     Read,
     Write,
-    /// Writes, and is told what was there.
+    /// Writes and returns the old value.
     Swap,
 }
 
-/// What came of a command.
+/// The outcome of a command.
 pub(crate) enum Answer {
     /// The reply, and the shard that gave it.
     Reply(String, ShardId),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -103,7 +102,7 @@ impl Answer {
     }
 }
 
-/// A client, until the world says that it is enough.
+/// Runs a client until `until` or the end of the run.
 pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
     let mut node = None;
     while world.now() < until && !world.is_over() {
@@ -112,7 +111,7 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
         if members.is_empty() || world.now() >= until {
             continue;
         }
-        // It stays where it is for a while.
+        // Usually stay on the same node.
         let stays =
             node.filter(|id| world.draw(4) > 0 && members.iter().any(|m| m.machine.id == *id));
         let at = world.draw(members.len() as u64) as usize;
@@ -127,7 +126,7 @@ pub async fn run(world: Arc<World>, history: History, client: u64, until: u64) {
     }
 }
 
-/// Writes each key once, and reads it; says whether that worked.
+/// Writes and reads each key once. Returns whether all succeeded.
 pub async fn settle(world: Arc<World>, history: History, client: u64) -> bool {
     let Some(leader) = world.leader() else { return false };
     for key in 0..world.plan().keys {
@@ -140,7 +139,7 @@ pub async fn settle(world: Arc<World>, history: History, client: u64) -> bool {
     true
 }
 
-/// Does one operation and takes note of it; says whether it was answered.
+/// Runs and records one operation. Returns whether it succeeded.
 async fn operate(
     world: &Arc<World>,
     history: &History,
@@ -176,7 +175,8 @@ async fn operate(
             world.count("operations without an answer");
             return false;
         }
-        // Nothing was done: nobody leads, a commit has yet to free room, or a stage has ended with its leader.
+        // Not executed: there is no leader, a checkpoint has yet to free space, or a stage was lost
+        // with its leader.
         Answer::Reply(reply, _)
             if ["-CLUSTERDOWN", "-OOM"].iter().any(|code| reply.starts_with(code))
                 || reply.starts_with("-TRYAGAIN")
@@ -206,7 +206,7 @@ async fn operate(
         }
     };
     world.invariants(shard, |all| match does {
-        // A lone node has no lease to judge. The history judges its reads.
+        // A standalone node has no lease to check. The linearizability check covers its reads.
         Does::Read if world.plan().is_lone() => {}
         Does::Read => all.fresh_reads.answer(value),
         _ => all.acknowledged.note(text(value)),
@@ -215,17 +215,17 @@ async fn operate(
     true
 }
 
-/// All of one length, so that none is a part of another.
+/// Formats a value at fixed width, so that none is a substring of another.
 fn text(value: Value) -> String {
     format!("v{value:08}")
 }
 
-/// What makes values differ in length, so that they lie in different places of a pool.
+/// Returns padding of random length, so that values land in different parts of the pool.
 fn tail(world: &World) -> String {
     ".".repeat(world.draw(world.plan().tail_bytes + 1) as usize)
 }
 
-/// What a key holds by a reply; None when that says something else.
+/// Parses a key's state from a reply; `None` for an unexpected reply.
 fn state(reply: &str) -> Option<State> {
     if reply == "$-1\r\n" {
         return Some(None);
@@ -234,8 +234,8 @@ fn state(reply: &str) -> Option<State> {
     value.trim_end_matches('.').parse().ok().map(Some)
 }
 
-/// Has a member execute a command; `session` is this operation's alone, so that whoever executes it
-/// elsewhere knows for whom.
+/// Executes a command on a member. `session` is unique, and identifies the operation when it is
+/// forwarded.
 pub(crate) async fn call(
     world: &Arc<World>,
     member: &Arc<Member>,
@@ -250,7 +250,7 @@ pub(crate) async fn call(
         _ => batch.push_write(spec, 0, argv, false),
     };
     let is_staged = spec.is_write() && world.plan().workload == Some(Workload::Staged);
-    // A new cluster refuses that until it has heard the version of each member.
+    // A new cluster refuses staging until it knows every member's version.
     if is_staged && member.group.read().store().has_fourth_engine() {
         world.count("writes staged");
         return stage(world, member, session, fill).await;
@@ -263,7 +263,7 @@ pub(crate) async fn call(
     submit(world, member, session, unit, fill).await
 }
 
-/// The same for a write that is staged in the first shard.
+/// Executes a staged write in the first shard.
 async fn stage(world: &World, member: &Member, session: u64, fill: impl Fn(&mut Batch)) -> Answer {
     let (mut submission, mut reply) = (Submission::new(), Vec::new());
     let mut way = ShardClient::new(member.shards.first(), session, &member.stats, &mut submission);
@@ -276,7 +276,7 @@ async fn stage(world: &World, member: &Member, session: u64, fill: impl Fn(&mut 
     Answer::of(reply, ShardId::FIRST)
 }
 
-/// The same for any batch about `unit`. It follows keys that move, as a connection does.
+/// Executes a batch for `unit`, following migrated keys as a connection does.
 pub(crate) async fn submit(
     world: &Arc<World>,
     member: &Arc<Member>,

@@ -1,4 +1,5 @@
-//! Clients that count, each on keys of its own: every reply shows whether a command was executed twice, or not at all.
+//! Clients that increment private counters, so that every reply reveals a duplicated or lost
+//! command.
 
 use std::sync::Arc;
 
@@ -31,8 +32,8 @@ fn fill(batch: &mut Batch, tag: &str, once: Option<Once>) {
     }
 }
 
-/// A client that `names` its commands sends them again to any node. Another relies on its node, and begins with new
-/// keys if it gets no answer.
+/// With `names`, the client sets dedup ids and retries on any node. Otherwise it relies on its
+/// node, and switches to new keys if it gets no reply.
 pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names: bool) {
     let (mut sender, mut done, mut time_us, mut repeats) = (history.next_value(), 0, 0, false);
     while let Some(member) = next_member(&world, until).await {
@@ -52,7 +53,8 @@ pub(crate) async fn count(world: Arc<World>, history: History, until: u64, names
             format!(":{odd}\r\n${}\r\n{odd}\r\n:{}\r\n:{}\r\n", odd.len(), done + 1, 2 * done + 2);
         let is_refusal =
             |line: &str| line.starts_with("-CLUSTERDOWN") || line.starts_with("-TRYAGAIN");
-        // The clocks here differ by more than the window, and a node that has just started goes by its own.
+        // Simulated clock skew exceeds the dedup window, and a newly started node uses its own
+        // clock.
         let is_late =
             |it: &Arc<Hosted>| it.group.read().store().clock_ms() * 1000 > time_us + WINDOW_US;
         let is_excused = |reply: &str| {

@@ -1,4 +1,4 @@
-//! The replicas of a node, driven by hand. They share its log, and each has its own pool and executor.
+//! A node's replicas, stepped manually. They share its log, and each has its own pool and executor.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,10 +27,10 @@ use super::invariants::Violation;
 use super::machine::{CAPACITY_BYTES, Machine};
 use super::world::{Trap, World};
 
-/// The cluster's.
+/// The cluster's hash key.
 pub const HASH_KEY: [u64; 2] = [3, 5];
 
-/// Stands in for the product's host, which needs files and threads.
+/// Replaces the product's replica host, which needs files and threads.
 pub struct Host {
     /// The node's machine.
     pub machine: Arc<Machine>,
@@ -45,14 +45,15 @@ impl Host {
     /// Opens the machine's log.
     ///
     /// # Errors
-    /// The log's fault.
+    /// If the log cannot be opened.
     pub fn open(world: &Arc<World>, machine: &Arc<Machine>) -> Result<Arc<Host>, String> {
         let (world, machine) = (Arc::clone(world), Arc::clone(machine));
         let (log, metrics) = (Arc::new(machine.open_log()?.0), Metrics::new(0).into());
         Ok(Arc::new(Host { machine, metrics, world, log, replicas: Mutex::default() }))
     }
 
-    /// All replicas since the node's start. One that has left stays, since routers may sleep on its timers.
+    /// Returns all replicas since the node started. Removed ones are kept, since routers may sleep
+    /// on their timers.
     pub fn replicas(&self) -> Vec<Arc<Hosted>> {
         self.replicas.lock().clone()
     }
@@ -90,7 +91,7 @@ impl ReplicaHost for Host {
     ) -> Result<Arc<Replica>, String> {
         let (machine, capacity_bytes) = (Arc::clone(&self.machine), CAPACITY_BYTES);
         if shard != ShardId::FIRST && !self.has_pool(shard) {
-            // The power may have failed while an earlier replica left.
+            // Power may have failed while an earlier replica was being removed.
             self.forget(shard);
         }
         let joins = matches!(config, ReplicaConfig::Member { first: None, .. });
@@ -163,12 +164,12 @@ pub struct Hosted {
 }
 
 impl Hosted {
-    /// Whether its node runs, and still has it.
+    /// Whether the node is running and still hosts this replica.
     pub fn runs(&self) -> bool {
         self.machine.runs(self.start) && !self.has_left.load(Ordering::Relaxed)
     }
 
-    /// Whether it has something to do, and its machine moves.
+    /// Whether it has runnable tasks and its machine is not paused.
     pub fn is_ready(&self, now: u64) -> bool {
         self.executor.has_ready() && self.machine.stands_until() <= now
     }
@@ -177,12 +178,12 @@ impl Hosted {
     pub fn next_timer(&self) -> Option<u64> {
         let due = self.executor.next_timer()?;
         let counted = self.machine.ticks().load(Ordering::Relaxed);
-        // Where it does not know that it stood still its timers are late by that.
+        // Timers are late by the duration of undetected pauses.
         let late = counted.saturating_sub(self.executor.now().nanos());
         Some(self.machine.world_time(due.nanos() + late).max(self.machine.stands_until()))
     }
 
-    /// Commits the pool again and again, until the machine fails.
+    /// Checkpoints the pool periodically until the machine fails.
     async fn commit_for_ever(self: Arc<Self>, world: Arc<World>, mut commits: Commits) {
         loop {
             world.sleep_us(world.plan().disk.commit_us(&world)).await;
@@ -191,7 +192,7 @@ impl Hosted {
                 return;
             }
             let Some(sealed) = commits.seal() else { continue };
-            // Others go on while the pages are written.
+            // Other tasks run while the pages are written.
             world.sleep_us(world.plan().disk.delay_us(&world)).await;
             if !self.runs() {
                 return;
@@ -206,7 +207,7 @@ impl Hosted {
         }
     }
 
-    /// How often its pool was committed since it was started.
+    /// Returns the number of checkpoints since the replica started.
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
     }
@@ -218,7 +219,7 @@ struct Surroundings {
     log: Arc<Log>,
     world: Arc<World>,
     machine: Arc<Machine>,
-    /// The clock's time when an operation's lease was looked at.
+    /// Clock and ticks at each operation's first lease check.
     looked_at: Mutex<BTreeMap<u64, [u64; 2]>>,
 }
 
@@ -231,8 +232,8 @@ impl runtime::Machine for Surroundings {
         self.world.count(path);
     }
 
-    /// One thread stands still, or all of the machine at that place: heartbeats too, so that others
-    /// may come to lead meanwhile.
+    /// Pauses either one thread or the whole machine. The latter stops heartbeats too, so another
+    /// leader may be elected.
     fn pause(&self, at: PausePoint) -> Duration {
         match at {
             PausePoint::BeforeStep => {
@@ -268,7 +269,7 @@ impl Surroundings {
         pause
     }
 
-    /// The host stops the machine, and its clock with it: it goes on as if nothing had been.
+    /// Pauses the machine and its clock, as a hypervisor does.
     fn stop(&self, pause: Duration) -> Duration {
         let now = self.world.now();
         self.machine.hold_clock(now, now + pause.as_nanos() as u64);
@@ -276,7 +277,7 @@ impl Surroundings {
         Duration::from_micros(1)
     }
 
-    /// A state has just been read, to answer somebody.
+    /// Records that the state was just read for a client.
     fn note_reading(&self, by_lease: bool) {
         let replica = self.world.member(self.machine.id).and_then(|it| it.host.replica(self.shard));
         let (Some(operation), Some(replica)) = (self.world.asking(), replica) else { return };
@@ -287,7 +288,8 @@ impl Surroundings {
         });
     }
 
-    /// The same at a follower. A history shows only by luck that it was ahead of its leader.
+    /// Records a follower read, and checks that it is not ahead of the leader. A history would show
+    /// that only by chance.
     fn note_follower_reading(&self) {
         self.note_reading(false);
         self.world.count("reads at followers");
@@ -302,8 +304,8 @@ impl Surroundings {
         }
     }
 
-    /// The bug: the look at the lease after a read is shown what the clock showed at the one before.
-    /// Says whether it is.
+    /// Injected bug: rewinds the clock for the lease check after a read to its value before the
+    /// read. Returns whether it did.
     fn look_only_before(&self, at: PausePoint) -> bool {
         let Some(operation) = self.world.asking() else { return false };
         let (clock, ticks) = (self.machine.clock(), self.machine.ticks());

@@ -1,15 +1,15 @@
-//! A cluster in one process, from a seed.
+//! Deterministic simulation of a cluster in one process.
 //!
-//! The product's groups, logs and pools run on media that lose what was not synced ([`machine`]),
-//! over a network that loses, delays and doubles ([`network`]), driven by hand ([`host`]) in a time
-//! of their own ([`world`]): one thread, and one thing after the other. [`nemesis`] has things go
-//! wrong by chance, [`scenes`] on purpose, [`clients`] write and read meanwhile, [`invariants`] judge
-//! at every step. All that happens follows from the seed, so a run that fails can be repeated
-//! ([`plan`], [`trace`]). [`bugs`] are put in to see that they are caught. In some runs an operator
-//! adds [`shards`], so that keys and replicas move during the faults. Others interrupt [`operations`] on all shards.
+//! The product's Raft groups, logs and pools run on storage that loses unsynced writes
+//! ([`machine`]) and a network that drops, delays and duplicates messages ([`network`]). A single
+//! thread steps them ([`host`]) in simulated time ([`world`]). [`nemesis`] injects random faults
+//! and [`scenes`] scripted ones, while [`clients`] read and write and [`invariants`] are checked at
+//! every step. The seed determines everything, so failures are reproducible ([`plan`], [`trace`]).
+//! [`bugs`] are injected to test the checkers. In some runs an operator adds [`shards`], so that
+//! keys and replicas migrate during the faults. Others interrupt cluster-wide [`operations`].
 //!
-//! The other tests and benches that link the server lie in this crate too. So an edit in the server
-//! compiles nothing of `cairn-tests` again.
+//! All other tests and benches that link the server are in this crate too, so that editing the
+//! server does not rebuild `cairn-tests`.
 #![forbid(unsafe_code)]
 
 pub mod bugs;
@@ -46,22 +46,22 @@ use self::network::Weather;
 use self::plan::Plan;
 use self::world::World;
 
-/// Within so long all is well again once nothing goes wrong any more.
+/// Time allowed for recovery after faults stop.
 const RECOVERY: Duration = Duration::from_secs(30);
 
-/// What came of a run.
+/// The result of a run.
 pub struct Outcome {
-    /// The same for two runs in which the same happened.
+    /// Hash of the trace; equal for identical runs.
     pub digest: u64,
-    /// What happened, an event a line: the last of it if it is very much.
+    /// The trace, one event per line. Only the tail of a long trace is kept.
     pub events: Vec<String>,
-    /// What happened how often.
+    /// Event counters.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What did not hold, and what happened before.
+    /// The violated invariant, with the preceding trace.
     pub failure: Option<String>,
 }
 
-/// Where a node is found by the others.
+/// Returns a node's peer address.
 pub(crate) fn address(id: NodeId) -> String {
     format!("node-{}:1", id.0)
 }
@@ -107,7 +107,7 @@ fn run_here(plan: Plan) -> Outcome {
         true => world.trace(|trace| trace.lines().collect()),
         false => Vec::new(),
     };
-    // What panicked may hold locks for ever.
+    // After a panic, locks may never be released.
     if failure.is_none() {
         world.wind_up();
     }
@@ -120,7 +120,7 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> Violation {
     Violation { invariant: "nothing panics", what: text.unwrap_or_default() }
 }
 
-/// Birth, a time in which things go wrong, a time in which all must become well, judgement.
+/// Runs the phases: bootstrap, faults, recovery and final checks.
 fn live(world: &Arc<World>, history: &History) {
     let plan = world.plan().clone();
     let ids: Vec<NodeId> = (1..=plan.members).map(NodeId).collect();
@@ -140,7 +140,8 @@ fn live(world: &Arc<World>, history: &History) {
     let jobs = workloads::start(world, history, until);
     if plan.shards > 1 {
         world.spawn(shards::operate(Arc::clone(world), until));
-        // Shards are born slowly among faults. Most runs keep the faults for the moving keys.
+        // Creating shards is slow under faults, so most runs delay the faults until migration
+        // starts.
         if world.draw(4) > 0 {
             world.run_until(until, |world| {
                 world.leader().is_some_and(|it| it.shards.table().is_moving)
@@ -173,14 +174,14 @@ fn live(world: &Arc<World>, history: &History) {
     }
 }
 
-/// Waits until all is well.
+/// Waits until the cluster has recovered.
 fn recover(world: &Arc<World>, history: &History) {
     let end = world.now() + RECOVERY.as_nanos() as u64;
     let settled = Arc::<AtomicBool>::default();
     let (task, history, done) = (Arc::clone(world), history.clone(), Arc::clone(&settled));
     let client = world.plan().clients;
     world.spawn(async move {
-        // Beyond what may still be on its way.
+        // Outlast any messages in flight.
         task.sleep(Duration::from_secs(1)).await;
         while !task.is_over() {
             if !task.is_changing()
@@ -225,7 +226,7 @@ fn recover(world: &Arc<World>, history: &History) {
     }
 }
 
-/// Whether all members have applied all that there is.
+/// Whether every replica has applied its leader's whole log.
 fn is_in_step(world: &World) -> bool {
     let has_all = |replica: &Arc<host::Hosted>| {
         let (shard, (term, index)) =
@@ -236,7 +237,7 @@ fn is_in_step(world: &World) -> bool {
     world.members().len() == world.machines().len() && world.replicas().iter().all(has_all)
 }
 
-/// What can be said at the end only.
+/// Runs the checks that need the complete run.
 fn judge(world: &Arc<World>, history: &History) {
     if world.violation().is_some() {
         return;

@@ -1,5 +1,5 @@
-//! A node's machine: a disk for its log, memory for its pools, a clock, and the power that may
-//! fail at any moment, also in the midst of a write.
+//! A simulated machine: a disk for the log, memory for the pools, a clock, and power that may fail
+//! at any time, including mid-write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,37 +20,37 @@ use parking_lot::Mutex;
 use super::bugs::{Bug, VoteLoser, forget_epochs};
 use super::invariants::{Violation, whole_pools};
 
-/// What a pool may take.
+/// Capacity of each pool.
 pub const CAPACITY_BYTES: u64 = 16 << 20;
 /// Short segments, so that a run fills many.
 const SEGMENT_BYTES: u64 = 16 << 10;
 
-/// How a node ends that does not stop in order.
+/// How a node crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Of what was not synced anything may be gone.
+    /// Any unsynced data may be lost.
     PowerLoss,
-    /// The process is killed: what it wrote is there.
+    /// The process is killed; its writes survive.
     Kill,
 }
 
-/// What holds bytes.
+/// The machine's storage.
 struct Hardware {
     disk: CrashDisk,
     pools: BTreeMap<ShardId, Pool<Arc<CrashMedia>>>,
 }
 
-/// The files of one replica: as media, or as the bytes that a failure left.
+/// The files of one replica, as devices or as crash images.
 struct Pool<M> {
     own: M,
-    /// A peer's pool that is arriving.
+    /// An incoming snapshot.
     incoming: Option<M>,
-    /// Which entry the pool brought that was last put in the place of another.
+    /// The last applied entry of the most recently installed snapshot.
     note: Option<Applied>,
     is_filling: bool,
 }
 
-/// The same files in another form.
+/// Maps every pool file through `file`.
 fn convert<A, B>(
     pools: &BTreeMap<ShardId, Pool<A>>,
     mut file: impl FnMut(&A) -> B,
@@ -62,17 +62,17 @@ fn convert<A, B>(
     converted.collect()
 }
 
-/// What was there when the power failed.
+/// The contents of storage at a power failure.
 struct Left {
     disk: Stash,
     pools: BTreeMap<ShardId, Pool<Vec<u8>>>,
 }
 
-/// A machine, which outlives the node that runs on it again and again.
+/// A machine, which persists across restarts of its node.
 pub struct Machine {
     /// The node.
     pub id: NodeId,
-    /// Where the others find it.
+    /// The node's peer address.
     pub address: String,
     kind: LogKind,
     bug: Option<Bug>,
@@ -81,47 +81,47 @@ pub struct Machine {
     /// The shards whose pools were removed at some time.
     given_up: Mutex<BTreeSet<ShardId>>,
     powered: AtomicBool,
-    /// How often a node was started on it.
+    /// Number of node starts.
     starts: AtomicU64,
-    /// How often a peer's pool took the place of its own.
+    /// Number of snapshots installed.
     installs: AtomicU64,
-    /// Persist points until the power fails; below zero: it does not.
+    /// Persist points until the power fails; negative if disarmed.
     fuse: AtomicI64,
     /// The same, counted on the pool alone.
     pool_fuse: AtomicI64,
-    /// It stands still until then, by the clock of the world.
+    /// World time at which the current pause ends.
     stands_until: AtomicU64,
     clock: Arc<AtomicU64>,
-    /// Its processor's counter, in nanoseconds: goes on while the clock is held.
+    /// CPU tick counter, in nanoseconds. It keeps running while the clock is frozen.
     ticks: Arc<AtomicU64>,
     held: Mutex<Held>,
-    /// By how many millionths its clock goes fast.
+    /// Clock drift, in parts per million.
     fast_ppm: i64,
     ahead_nanos: AtomicU64,
-    /// Who waits for it to fail, or to move again.
+    /// Tasks waiting for the machine to fail or resume.
     watchers: Mutex<Vec<Waker>>,
     rng: Mutex<Rng>,
     itself: Weak<Machine>,
 }
 
-/// For how long a machine's clock did not go on, though time did: a host had stopped it.
+/// The time for which a hypervisor has frozen the machine's clock.
 #[derive(Debug, Default)]
 struct Held {
-    /// All of it but the last.
+    /// Total duration of all freezes but the last.
     before: u64,
-    /// The last, by the counter.
+    /// The last freeze, in ticks.
     last: Range<u64>,
 }
 
 impl Held {
-    /// For how long it was held before the counter stood at `ticks`.
+    /// Returns the total frozen time before `ticks`.
     fn until(&self, ticks: u64) -> u64 {
         self.before + ticks.clamp(self.last.start, self.last.end) - self.last.start
     }
 }
 
 impl Machine {
-    /// One without power, with blank media for a log of this kind.
+    /// Creates a powered-off machine with blank storage for a log of `kind`.
     pub fn new(
         id: NodeId,
         address: String,
@@ -161,7 +161,7 @@ impl Machine {
         machine
     }
 
-    /// Numbers of its own.
+    /// Draws a number from the machine's own generator.
     pub fn draw(&self, below: u64) -> u64 {
         self.rng.lock().below(below)
     }
@@ -171,38 +171,38 @@ impl Machine {
         &self.clock
     }
 
-    /// Its processor's counter.
+    /// The CPU tick counter.
     pub fn ticks(&self) -> &Arc<AtomicU64> {
         &self.ticks
     }
 
-    /// Has its clock stand still from a moment of the world to another, as if it did not know.
+    /// Freezes the clock between two world times.
     pub fn hold_clock(&self, from: u64, until: u64) {
         let mut held = self.held.lock();
         let last = self.local(from)..self.local(until);
         *held = Held { before: held.until(last.start), last };
     }
 
-    /// What its counter shows at a moment of the world, and its clock unless that was held.
+    /// Converts world time to ticks, which equal the clock unless it was frozen.
     fn local(&self, world: u64) -> u64 {
         let drift = i128::from(world) * i128::from(self.fast_ppm) / 1_000_000;
         let ahead = i128::from(self.ahead_nanos.load(Ordering::Relaxed));
         (i128::from(world) + drift + ahead) as u64
     }
 
-    /// Moves its clock.
+    /// Sets the clock and ticks from world time.
     pub fn set_clock(&self, world: u64) {
         let ticks = self.local(world);
         self.ticks.store(ticks, Ordering::Relaxed);
         self.clock.store(ticks - self.held.lock().until(ticks), Ordering::Relaxed);
     }
 
-    /// Has its clock leap ahead.
+    /// Makes the clock jump forward.
     pub fn leap(&self, nanos: u64) {
         self.ahead_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    /// The first moment of the world at which its counter shows `local` or more.
+    /// Returns the earliest world time at which the tick counter reaches `local`.
     pub fn world_time(&self, local: u64) -> u64 {
         let ahead = i128::from(local) - i128::from(self.ahead_nanos.load(Ordering::Relaxed));
         let mut world = (ahead.max(0) * 1_000_000 / i128::from(1_000_000 + self.fast_ppm)) as u64;
@@ -217,32 +217,32 @@ impl Machine {
         self.powered.load(Ordering::Relaxed)
     }
 
-    /// How often a node was started on it: what was begun under an earlier start is gone.
+    /// Returns the number of node starts. Tasks of an earlier start are dead.
     pub fn starts(&self) -> u64 {
         self.starts.load(Ordering::Relaxed)
     }
 
-    /// Whether the node of that start runs.
+    /// Whether incarnation `start` of the node is running.
     pub fn runs(&self, start: u64) -> bool {
         self.is_up() && self.starts() == start
     }
 
-    /// How often a peer's pool took the place of its own.
+    /// Returns the number of snapshots installed.
     pub fn installs(&self) -> u64 {
         self.installs.load(Ordering::Relaxed)
     }
 
-    /// Has it stand still until a moment of the world.
+    /// Pauses the machine until the given world time.
     pub fn stand_until(&self, world: u64) {
         self.stands_until.store(world, Ordering::Relaxed);
     }
 
-    /// Until when it stands still.
+    /// Returns the world time at which the pause ends.
     pub fn stands_until(&self) -> u64 {
         self.stands_until.load(Ordering::Relaxed)
     }
 
-    /// Wakes `waker` when it fails or moves again.
+    /// Wakes `waker` when the machine fails or resumes.
     pub fn watch_for(&self, waker: &Waker) {
         let mut watchers = self.watchers.lock();
         if !watchers.iter().any(|watcher| watcher.will_wake(waker)) {
@@ -250,23 +250,23 @@ impl Machine {
         }
     }
 
-    /// Wakes those who watch.
+    /// Wakes all registered wakers.
     pub fn wake_watchers(&self) {
         let watchers = std::mem::take(&mut *self.watchers.lock());
         watchers.into_iter().for_each(Waker::wake);
     }
 
-    /// Has the power fail at the `n`th persist point from now, as soon as the node gets there.
+    /// Schedules a power failure at the `n`th persist point from now.
     pub fn set_fuse(&self, n: i64) {
         self.fuse.store(n, Ordering::Relaxed);
     }
 
-    /// Has the power fail at the `n`th persist point of the pool from now.
+    /// Schedules a power failure at the pool's `n`th persist point from now.
     pub fn set_pool_fuse(&self, n: i64) {
         self.pool_fuse.store(n, Ordering::Relaxed);
     }
 
-    /// Ends the node at once.
+    /// Crashes the node immediately.
     pub fn end(&self, end: End) {
         if !self.powered.swap(false, Ordering::Relaxed) {
             return;
@@ -274,18 +274,18 @@ impl Machine {
         let mut hardware = self.hardware.lock();
         match end {
             End::PowerLoss => *self.left.lock() = Some(Left::of(&hardware)),
-            // A node that is gone writes no more: what is left of it gets no hold of this disk.
+            // Copy the disk, so that leftover tasks of the dead node cannot write to it.
             End::Kill => hardware.disk = hardware.disk.stash_now().whole(),
         }
         self.watch(&hardware);
     }
 
-    /// What media only log kinds that survive it may meet.
+    /// Whether the log kind is durable across power loss. Only then may that fault be injected.
     pub fn survives_power_loss(&self) -> bool {
         self.kind == LogKind::File
     }
 
-    /// Has the media tell when they come to a persist point.
+    /// Installs the persist point hooks on all storage.
     fn watch(&self, hardware: &Hardware) {
         let point = |point: fn(&Machine)| {
             let itself = Weak::clone(&self.itself);
@@ -319,7 +319,7 @@ impl Machine {
         }
     }
 
-    /// Gives it power: what its media hold is there again, or what the failure left of that.
+    /// Powers the machine on, restoring storage from the crash image if there is one.
     pub fn power_up(&self) -> u64 {
         self.set_fuse(-1);
         self.set_pool_fuse(-1);
@@ -332,7 +332,7 @@ impl Machine {
         self.starts.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The pools that lie there.
+    /// Returns the machine's pools.
     pub fn pools(&self) -> BTreeMap<ShardId, Arc<CrashMedia>> {
         self.hardware
             .lock()
@@ -353,18 +353,18 @@ impl Machine {
         self.given_up.lock().contains(&shard) && !self.hardware.lock().pools.contains_key(&shard)
     }
 
-    /// Looks through the pools, which no node has open.
+    /// Checks the pools, which must not be open.
     ///
     /// # Errors
-    /// The first fault in one.
+    /// The first corruption found.
     pub fn look_at_pools(&self) -> Result<(), Violation> {
         self.pools().values().try_for_each(|pool| whole_pools::look(self.id, mem(pool)))
     }
 
-    /// The same for what a failure at this moment would leave of them.
+    /// Checks the pools as a power failure would leave them now.
     ///
     /// # Errors
-    /// The first fault in one.
+    /// The first corruption found.
     pub fn look_at_durable_pools(&self) -> Result<(), Violation> {
         self.pools().values().filter(|_| self.survives_power_loss()).try_for_each(|pool| {
             let left = CrashMedia::from_image(&pool.crash(), CAPACITY_BYTES, Granularity::Page, 1);
@@ -372,14 +372,14 @@ impl Machine {
         })
     }
 
-    /// Opens the log that lies there.
+    /// Opens the machine's log.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the log cannot be opened.
     pub fn open_log(&self) -> Result<(Log, Recovered), String> {
         let disk = self.hardware.lock().disk.clone();
         let medium = match self.bug {
-            // Over one that waits to be told what to sync.
+            // Wrap storage that syncs only on request.
             Some(Bug::VoteNotSynced) => VoteLoser::over(disk.medium(LogKind::FileEverySec)),
             _ => disk.medium(self.kind),
         };
@@ -393,10 +393,10 @@ impl Machine {
         options
     }
 
-    /// The log as any crash now would leave it at the least.
+    /// Opens the part of the log that would survive any crash now.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If that part cannot be opened.
     pub fn durable_log(&self) -> Result<Log, String> {
         let stash = match &*self.left.lock() {
             Some(left) => left.disk.clone(),
@@ -404,14 +404,14 @@ impl Machine {
         };
         let medium = match self.kind {
             LogKind::File => stash.durable().medium(self.kind),
-            // Memory outlives the process, which is all that is promised there.
+            // An in-memory log is only guaranteed to outlive the process.
             _ => stash.whole().medium(self.kind),
         };
         let opened = Log::open_by_hand(medium, &self.log_options());
         opened.map(|(log, _)| log).map_err(|error| error.to_string())
     }
 
-    /// The place of a shard's pool. `is_filling` counts only for a new one.
+    /// Returns the location of a shard's pool. `is_filling` applies only to a new pool.
     pub fn home(self: &Arc<Self>, shard: ShardId, is_filling: bool) -> Arc<dyn PoolLocation> {
         let new = || Pool { own: self.new_media(), incoming: None, note: None, is_filling };
         self.hardware.lock().pools.entry(shard).or_insert_with(new);
@@ -448,7 +448,7 @@ impl Left {
 struct SimHome(Arc<Machine>, ShardId);
 
 impl SimHome {
-    /// Uses the files, unless the replica has left.
+    /// Runs `work` on the files, unless the replica was removed.
     fn with<T>(&self, work: impl FnOnce(&mut Pool<Arc<CrashMedia>>) -> T) -> Option<T> {
         self.0.hardware.lock().pools.get_mut(&self.1).map(work)
     }
@@ -465,7 +465,7 @@ impl PoolLocation for SimHome {
 
     fn open(&self, options: &PoolOptions) -> Result<(Store, Committer, Opened), String> {
         let opened = Store::open(mem(&self.0.pools()[&self.1]), options);
-        // A new pool meets failures only once it is made.
+        // Inject failures only after a new pool is initialized.
         self.0.watch(&self.0.hardware.lock());
         opened.map_err(|error| error.to_string())
     }
@@ -503,7 +503,7 @@ impl PoolLocation for SimHome {
         }
         let arrived =
             self.with(|pool| pool.incoming.take()).flatten().ok_or("nothing has arrived")?;
-        // Later commits are no part of the bug.
+        // The bug does not affect later checkpoints.
         arrived.lose_no_more();
         self.with(|pool| pool.own = arrived);
         self.0.installs.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! A node that runs on a machine: the product's routing and its keeper of shards, over a simulated [`Host`].
+//! A running node: the product's routing and shard management over a simulated [`Host`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -29,36 +29,36 @@ use super::workloads::Workload;
 use super::world::{World, mortal, on_behalf_of};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
-/// A clock that makes its node forget what it promised leaps ahead by so much.
+/// A clock jump large enough to make a node forget the lease it granted.
 const LEAP_NANOS: u64 = 1_000_000_000;
 
-/// A node that runs.
+/// A running node.
 pub struct Member {
-    /// What it runs on.
+    /// The node's machine.
     pub machine: Arc<Machine>,
-    /// Which of the machine's starts it is.
+    /// The node's incarnation number on that machine.
     pub start: u64,
     /// All its replicas.
     pub host: Arc<Host>,
     /// Its replica of the first shard.
     pub group: Arc<Replica>,
-    /// The ways of its clients to the shards.
+    /// The routes to all shards.
     pub shards: Shards,
-    /// The way of those that wait for keys of the first shard.
+    /// The route for clients blocked on keys of the first shard.
     pub shard: Arc<RemoteShard>,
-    /// Follows the map of the shards, and changes it.
+    /// Applies and updates the shard map.
     pub keeper: Arc<Keeper>,
-    /// Counts what its clients do.
+    /// Client statistics.
     pub stats: Arc<Stats>,
     transport: MemTransport,
     log_is_writing: AtomicBool,
 }
 
 impl Member {
-    /// Starts a node on `machine`, which has power. The members in `first` make a new group.
+    /// Starts a node on `machine`, which has power. The members in `first` bootstrap a new group.
     ///
     /// # Errors
-    /// Why it refuses to.
+    /// If the node refuses to start.
     pub fn start(
         world: &Arc<World>,
         machine: &Arc<Machine>,
@@ -120,7 +120,7 @@ impl Member {
         self.machine.runs(self.start)
     }
 
-    /// Has what waits for the disk written some time from now.
+    /// Schedules the next queued log write after a simulated disk delay.
     pub fn write_log(self: &Arc<Self>, world: &Arc<World>) {
         if !self.group.log().has_queued() || self.log_is_writing.swap(true, Ordering::Relaxed) {
             return;
@@ -136,7 +136,7 @@ impl Member {
         });
     }
 
-    /// Ends it: what it sends is lost from here on.
+    /// Tears the node down. Any further messages from it are lost.
     pub fn bury(&self) {
         drop(self.transport.close());
         self.host.replicas().iter().for_each(|replica| replica.executor.abandon());
@@ -180,7 +180,7 @@ fn new_keeper(
     Keeper::new(Arc::clone(host), shards.clone(), settings, peers, configure, hooks, stats)
 }
 
-/// What a member answers the others.
+/// Handles requests from peers.
 struct Answers(Arc<World>, Weak<Member>);
 
 impl Handler for Answers {
@@ -225,7 +225,7 @@ impl Handler for Answers {
                                 None => told,
                             }))
                         }
-                        // It is judged for each client who has read.
+                        // Serve each batch separately, so that reads are checked per client.
                         Ask::Several(all) => {
                             let each = all.into_iter();
                             let each = each.map(|one| serve(one.session, Ask::Commands(one)));

@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Random fault injection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,9 @@ use super::network::Weather;
 use super::shards;
 use super::world::{World, mortal};
 
-/// For how long one way of handing over is waited for.
 const HAND_OVER: Duration = Duration::from_secs(3);
 
-/// Has things go wrong until a moment of the world.
+/// Injects faults until world time `until`.
 pub async fn run(world: Arc<World>, until: u64) {
     while world.now() < until && !world.is_over() {
         world.sleep_us(1 + world.draw(world.plan().trouble_us)).await;
@@ -47,7 +46,7 @@ fn change_weather(world: &World) {
     world.count("changes of weather");
 }
 
-/// Everything arrives again.
+/// Heals all partitions.
 pub fn heal(world: &World) {
     world.tell("all ways are open".into());
     world.links.lock().heal();
@@ -62,13 +61,13 @@ fn some_leader(world: &World) -> Option<Arc<Hosted>> {
     world.leader_of(world.pick(world.replicas())?.group.shard())
 }
 
-/// One of the nodes, a leader oftener than others.
+/// Picks a random machine, favouring leaders.
 fn somebody(world: &World) -> Option<Arc<Machine>> {
     let leader = some_leader(world).filter(|_| world.draw(3) == 0);
     leader.map(|it| Arc::clone(&it.machine)).or_else(|| world.pick(world.machines()))
 }
 
-/// Closes ways between the nodes: between two parts of them, around one, or in one direction.
+/// Partitions the network: in two, around one node, in one direction, or into a ring.
 fn cut_ways(world: &World) {
     let ids = ids(world);
     let Some(one) = somebody(world).map(|machine| machine.id) else { return };
@@ -104,7 +103,7 @@ fn how_to_end(world: &World, machine: &Machine) -> End {
     }
 }
 
-/// Ends a node.
+/// Crashes a node.
 pub(super) fn end(world: &Arc<World>, machine: &Arc<Machine>) {
     let how = how_to_end(world, machine);
     world.tell(format!("{} fails: {how:?}", machine.id));
@@ -112,7 +111,7 @@ pub(super) fn end(world: &Arc<World>, machine: &Arc<Machine>) {
     world.count("failures");
 }
 
-/// Starts a node that has failed again, some time from now.
+/// Restarts a crashed node after a random delay.
 fn start_later(world: &Arc<World>, machine: Arc<Machine>) {
     let after_us = world.draw_with(|rng| {
         let most = *rng.pick(&[5_000, 100_000, 500_000, 3_000_000]);
@@ -144,7 +143,7 @@ fn fail_all(world: &Arc<World>) {
     world.count("failures of all");
 }
 
-/// Has the power fail while the node writes.
+/// Schedules a power failure during a write.
 fn light_fuse(world: &Arc<World>) {
     let Some(machine) = somebody(world).filter(|machine| machine.is_up()) else { return };
     if !machine.survives_power_loss() {
@@ -155,7 +154,7 @@ fn light_fuse(world: &Arc<World>) {
     world.count("failures in a write");
 }
 
-/// Starts nodes that have failed by themselves, from time to time.
+/// Periodically restarts nodes that are down.
 pub async fn tend(world: Arc<World>, until: u64) {
     while world.now() < until && !world.is_over() {
         world.sleep_us(50_000).await;
@@ -167,7 +166,7 @@ pub async fn tend(world: Arc<World>, until: u64) {
     }
 }
 
-/// What a member forgets as it starts matters when the others cannot see each other.
+/// State lost in a restart matters when the other members are partitioned from each other.
 fn cut_one_and_restart_another(world: &Arc<World>) {
     let Some(leader) = some_leader(world) else { return };
     let others: Vec<_> =
@@ -254,7 +253,7 @@ fn change_members(world: &Arc<World>) {
     world.spawn(join(Arc::clone(world), new, old));
 }
 
-/// Asks whoever leads to take a node in, until it is in and the one in whose place it comes is out.
+/// Asks the leader to admit `new`, until it is a voter and `old` is removed.
 async fn join(world: Arc<World>, new: Arc<Machine>, old: Option<NodeId>) {
     while !world.is_over() {
         world.sleep_us(200_000).await;
@@ -271,7 +270,7 @@ async fn join(world: Arc<World>, new: Arc<Machine>, old: Option<NodeId>) {
     }
 }
 
-/// Whether nothing is on its way to being agreed on, the members among it.
+/// Whether the leader's whole log is committed, including membership changes.
 fn is_agreed(leader: &Member) -> bool {
     let status = leader.group.status();
     leader.group.leads() && status.committed == status.last

@@ -8,30 +8,30 @@ use cairn_protocol::cluster::Kind;
 use cairn_protocol::ids::NodeId;
 use cairn_tests::rng::Rng;
 
-/// How a link treats what is sent over it.
+/// Loss, duplication and latency of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// Messages of a thousand that are lost.
+    /// Lost messages, per thousand.
     pub lost: u64,
-    /// Messages of a thousand whose sender learns that the connection broke.
+    /// Messages that fail with a connection error, per thousand.
     pub cut: u64,
-    /// Messages of a thousand that arrive twice.
+    /// Duplicated messages, per thousand.
     pub twice: u64,
-    /// The least that a message takes, in microseconds.
+    /// Minimum latency, in microseconds.
     pub least_us: u64,
-    /// The most, of most of them: messages overtake each other.
+    /// Maximum latency of messages that are not late. The jitter reorders messages.
     pub most_us: u64,
-    /// Messages of a thousand that take up to a hundred times as long.
+    /// Messages delayed up to a hundredfold, per thousand.
     pub late: u64,
 }
 
 impl Weather {
-    /// A network that loses nothing and is quick.
+    /// Returns a fast, lossless network.
     pub fn fair() -> Weather {
         Weather { least_us: 50, most_us: 500, ..Weather::default() }
     }
 
-    /// Some other.
+    /// Draws random conditions.
     pub fn draw(rng: &mut Rng) -> Weather {
         let least_us = *rng.pick(&[20, 100, 1000, 10_000]);
         Weather {
@@ -55,11 +55,11 @@ impl Weather {
 #[derive(Debug)]
 pub struct Links {
     weather: Weather,
-    /// Ways on which nothing arrives: from, to.
+    /// Cut links, as (from, to).
     closed: BTreeSet<(NodeId, NodeId)>,
-    /// Ways on which only what is about votes arrives.
+    /// Links that carry only votes and pre-votes.
     muted: BTreeSet<(NodeId, NodeId)>,
-    /// Whether senders learn of it.
+    /// Whether cut links report an error to the sender.
     refuses: bool,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -72,34 +72,34 @@ impl Default for Links {
 }
 
 impl Links {
-    /// Opens all ways.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.closed.clear();
         self.muted.clear();
     }
 
-    /// Whether a way is closed.
+    /// Whether any link is cut.
     pub fn is_cut(&self) -> bool {
         !self.closed.is_empty()
     }
 
-    /// Changes how messages fare.
+    /// Sets the quality of all links.
     pub fn set_weather(&mut self, weather: Weather) {
         self.weather = weather;
     }
 
-    /// Closes the way from one node to another; with `refuses` senders learn that nobody answers.
+    /// Cuts a link in one direction. With `refuses`, senders get an error.
     pub fn close(&mut self, from: NodeId, to: NodeId, refuses: bool) {
         self.refuses = refuses;
         self.closed.insert((from, to));
     }
 
-    /// Loses all that one node sends to another, but for what is about votes.
+    /// Drops all messages from `from` to `to` except votes and pre-votes.
     pub fn mute(&mut self, from: NodeId, to: NodeId) {
         self.muted.insert((from, to));
     }
 
-    /// What becomes of a message between nodes that are both up.
+    /// Decides the fate of a message between two running nodes.
     pub fn fate(&mut self, flight: &Flight, rng: &mut Rng) -> Fate {
         let fate = self.draw(flight, rng);
         let what = match fate {
@@ -132,15 +132,15 @@ impl Links {
             return Fate::Cut;
         }
         let delay = self.weather.delay(rng);
-        // A stream carries a request once. What members say to each other stands being heard twice;
-        // what clients ask of them is sent again only by its sender.
+        // Raft messages tolerate duplication. Forwarded requests are not duplicated: a stream
+        // delivers them once, and only their sender retries.
         if drawn < lost + cut + twice && flight.kind != Kind::Forward {
             return Fate::Twice(delay, self.weather.delay(rng));
         }
         Fate::Deliver(delay)
     }
 
-    /// How many messages met which fate.
+    /// Returns message counts by fate.
     pub fn counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.counts
     }

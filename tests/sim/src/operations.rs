@@ -1,7 +1,8 @@
-//! Operations on all shards whose coordinator is paused, cut off or killed, before each of its steps in turn.
+//! Cluster-wide operations whose coordinator is paused, partitioned or killed before each step in
+//! turn.
 //!
-//! After each fault a successor must bring the operation to an end that is the same in all shards. Clients then
-//! write, the former coordinator comes back, and their writes must stay.
+//! After each fault a successor must finish the operation with the same outcome in all shards.
+//! Clients then write, the former coordinator returns, and their writes must survive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +22,7 @@ use super::{nemesis, shards};
 
 /// How long a coordinator is paused: its successor has finished by then, and clients have written.
 const PAUSE: Duration = Duration::from_secs(4);
-/// The longest wait for anything.
+/// Timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const KEYS: u64 = 6;
 const SNAPSHOT: &[u8] = b"s";
@@ -42,7 +43,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Kind; 5] =
         [Kind::Create, Kind::Drop, Kind::Rollback, Kind::Flush, Kind::FlushDuringMigration];
 
@@ -59,16 +60,16 @@ impl Kind {
 /// What happens to the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its machine stands still.
+    /// Its machine is paused.
     Pause,
-    /// It runs on, and reaches no other node.
+    /// It is partitioned from all other nodes.
     Cut,
     /// It is killed, and started again later.
     Kill,
 }
 
 impl Fault {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Fault; 3] = [Fault::Pause, Fault::Cut, Fault::Kill];
 }
 
@@ -77,7 +78,7 @@ impl Fault {
 pub struct StepTrap(Mutex<Option<(NodeId, u64, Duration)>>);
 
 impl StepTrap {
-    /// Counts a step of `node`; for how long it stands still before this one.
+    /// Counts a step of `node`. Returns the pause to insert before it, if any.
     pub fn pass(&self, node: NodeId) -> Option<Duration> {
         let mut trap = self.0.lock();
         let (_, left, _) = trap.as_mut().filter(|(id, ..)| *id == node)?;
@@ -174,7 +175,7 @@ impl Rounds {
         }
         world.while_standing(&coordinator.machine).await;
         let reply = self.wait_for("the reply", || reply.lock().clone()).await?;
-        // Steps of the former coordinator may still be on their way.
+        // Steps of the former coordinator may still be in flight.
         world.sleep(Duration::from_millis(500)).await;
 
         let leader = self.idle_coordinator(None).await?;
@@ -255,7 +256,7 @@ impl Rounds {
         })
     }
 
-    /// Waits until the leaders of all shards agree on that.
+    /// Returns whether the snapshot exists, once all shard leaders agree.
     async fn has_snapshot(&self) -> Result<bool> {
         let agreed = || {
             let map = shards::map(&self.world)?;

@@ -1,4 +1,4 @@
-//! What a run is like: everything that a seed decides before it begins.
+//! The parameters of a run, derived from its seed.
 
 use std::time::Duration;
 
@@ -12,75 +12,74 @@ use super::scenes::Scene;
 use super::workloads::Workload;
 use super::world::World;
 
-/// What is to happen in a run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What all follows from.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// How many members the group is born with.
+    /// Initial number of members.
     pub members: u64,
-    /// The keys are spread over so many shards during the run. With 1 they stay in the first.
+    /// Shard count to reshard to during the run. With 1, keys stay in the first shard.
     pub shards: usize,
-    /// What their logs lie on.
+    /// The storage type of the logs.
     pub kind: LogKind,
-    /// For how long things go wrong.
+    /// Duration of the fault phase.
     pub chaos: Duration,
-    /// How leaders prove that they lead.
+    /// How leaders confirm their leadership for reads.
     pub reads: Reads,
-    /// Bytes of entries that logs keep for members that were away.
+    /// Bytes of log retained for lagging members.
     pub keep_bytes: u64,
     /// How many clients there are.
     pub clients: u64,
     /// How many keys they use.
     pub keys: u64,
-    /// By how many bytes the values that they write differ in length, at the most.
+    /// Maximum random padding of a value, in bytes.
     pub tail_bytes: u64,
-    /// The clients' further work.
+    /// An additional workload.
     pub workload: Option<Workload>,
-    /// How long clients think between two operations, in microseconds at the most.
+    /// Maximum think time between operations, in microseconds.
     pub think_us: u64,
     /// How disks behave.
     pub disk: Disk,
-    /// Threads stand still once in so many places where they may.
+    /// A thread pauses at one in this many pause points.
     pub pause_once_in: u64,
-    /// How often things go wrong, in microseconds between two at the most.
+    /// Maximum interval between faults, in microseconds.
     pub trouble_us: u64,
-    /// What may go wrong.
+    /// The enabled faults.
     pub troubles: Troubles,
-    /// What is staged besides.
+    /// An additional scripted scenario.
     pub scene: Option<Scene>,
-    /// The operation on all shards that is interrupted before all else, and how.
+    /// A cluster-wide operation to interrupt at the start, and the fault to use.
     pub interruption: Option<(Kind, Fault)>,
-    /// What was put in to be caught.
+    /// The injected bug.
     pub bug: Option<Bug>,
-    /// Whether somebody wants to read what happened.
+    /// Whether to return the trace.
     pub keeps_events: bool,
 }
 
-/// What may go wrong in a run.
+/// The fault classes enabled in a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Troubles {
-    /// Messages are lost, late, out of order, heard twice; ways are closed.
+    /// Message loss, delay, reordering and duplication, and partitions.
     pub network: bool,
-    /// Nodes fail and come back.
+    /// Crashes and restarts.
     pub crashes: bool,
-    /// Nodes stand still.
+    /// Machine pauses.
     pub pauses: bool,
-    /// Members are taken in and replaced, leadership is handed over.
+    /// Membership changes and leadership transfers.
     pub members: bool,
 }
 
 impl Troubles {
-    /// Nothing.
     const NONE: Troubles =
         Troubles { network: false, crashes: false, pauses: false, members: false };
 }
 
-/// How long a disk takes.
+/// Disk latencies.
 #[derive(Clone, Copy, Debug)]
 pub struct Disk {
     write_us: u64,
-    /// Once in so many times a write takes a hundred times as long.
+    /// One in this many writes takes a hundred times as long.
     slow_once_in: u64,
     commit_us: u64,
 }
@@ -100,16 +99,16 @@ impl Disk {
         if world.draw(self.slow_once_in) == 0 { us * 100 } else { us }
     }
 
-    /// How long until the next commit of a pool.
+    /// Draws the delay until the next checkpoint.
     pub fn commit_us(&self, world: &World) -> u64 {
         self.commit_us / 2 + world.draw(self.commit_us)
     }
 }
 
 impl Plan {
-    /// The run of a seed.
+    /// Derives a plan from a seed.
     pub fn draw(seed: u64) -> Plan {
-        // Not what the run itself draws from.
+        // A separate random stream from the run's.
         let rng = &mut Rng::new(seed ^ 0x706c_616e);
         Plan {
             seed,
@@ -140,25 +139,25 @@ impl Plan {
         }
     }
 
-    /// The same run with keys that move to several shards.
+    /// Adds resharding to the plan.
     pub fn spread(self) -> Plan {
         let rng = &mut Rng::new(self.seed ^ 0x7368_6172);
         Plan {
             shards: *rng.pick(&[2, 3]),
             keys: 4 + rng.below(5),
-            // The shards take about so long to be born.
+            // Creating the shards takes about a second.
             chaos: self.chaos + Duration::from_secs(1),
             workload: Some(if rng.once_in(4) { Workload::Scripts } else { Workload::Counters }),
             ..self
         }
     }
 
-    /// The same run on a lone node in memory, which has special paths.
+    /// Converts the plan to a standalone in-memory node, which has fast paths.
     pub fn lone(self) -> Plan {
         Plan {
             members: 1,
             kind: LogKind::Memory,
-            // No round trip holds its clients back.
+            // No round trip throttles its clients.
             think_us: self.think_us.max(50_000),
             trouble_us: self.trouble_us / 2,
             troubles: Troubles { crashes: true, network: false, members: false, ..self.troubles },
@@ -172,14 +171,14 @@ impl Plan {
         self.members == 1
     }
 
-    /// The run of a seed in which nothing goes wrong.
+    /// Returns a plan without faults.
     pub fn calm(seed: u64) -> Plan {
         let chaos = Duration::from_secs(2);
         let (troubles, pause_once_in) = (Troubles::NONE, 1 << 40);
         Plan { troubles, chaos, pause_once_in, scene: None, ..Plan::draw(seed) }
     }
 
-    /// The run of a seed in which nothing happens but that operations on all shards are interrupted.
+    /// Returns a plan whose only faults interrupt cluster-wide operations.
     pub fn interrupted(seed: u64, kind: Kind, fault: Fault) -> Plan {
         let calm = Plan::calm(seed);
         Plan {
@@ -194,8 +193,7 @@ impl Plan {
         }
     }
 
-    /// The run of a seed in which nothing happens but a scene, again and again, under circumstances
-    /// that let it come to something.
+    /// Returns a plan that only repeats one scenario, with parameters that favour it.
     pub fn staged(seed: u64, scene: Scene) -> Plan {
         let rng = &mut Rng::new(seed ^ 0x7363_656e);
         let (write_us, commit_us) = match scene {
@@ -203,7 +201,7 @@ impl Plan {
             _ => (20, 10_000),
         };
         let (tail_bytes, think_us): (&[u64], &[u64]) = match scene {
-            // Little in each epoch, and that in different places.
+            // Few, scattered writes per epoch.
             Scene::TornCommit => (&[2000], &[20_000, 200_000]),
             _ => (&[0, 100, 2000], &[3_000, 20_000]),
         };

@@ -1,4 +1,4 @@
-//! An operator who adds shards and moves replicas. The product's keepers and movers do the rest.
+//! A simulated operator that adds shards and moves replicas. Product code carries out the changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use cairn_protocol::slot_map::ShardMap;
 
 use super::world::{World, mortal};
 
-/// Each shard is to have so many. A larger cluster has nodes without a replica.
+/// Replicas per shard. In a larger cluster, some nodes have no replica of a shard.
 pub const REPLICAS: u16 = 3;
 
-/// The map of the node that steers; None without such a node, or with one shard.
+/// Returns the coordinator's shard map; `None` without a coordinator, or with one shard.
 pub fn map(world: &World) -> Option<ShardMap> {
     world.leader()?.keeper.map()
 }
 
-/// Gives orders until a moment of the world.
+/// Issues admin requests until world time `until`.
 pub async fn operate(world: Arc<World>, until: u64) {
     while world.now() < until && !world.is_over() {
         if let Some((leader, order)) = world.leader().zip(next_order(&world)) {
@@ -44,7 +44,7 @@ fn next_order(world: &World) -> Option<Order> {
     Some(Order::Move(*shard, *world.pick(&placed.nodes)?, to))
 }
 
-/// Whether each shard has all its replicas where the map says. Only then a disk may be lost for good.
+/// Whether all replicas are placed as the map says. Only then may a disk be lost permanently.
 pub fn are_placed(world: &World) -> bool {
     // A new leader may not have applied the last map yet.
     let Some(leader) = world.leader().filter(|it| it.group.has_caught_up()) else {
@@ -62,7 +62,7 @@ pub fn are_placed(world: &World) -> bool {
     })
 }
 
-/// Whether all replicas and all keys have arrived.
+/// Whether all replica moves and key migrations are complete.
 pub fn are_settled(world: &World) -> bool {
     let has_divided =
         |map: ShardMap| !map.is_moving() && map.shards_of(0).iter().eq(map.shards.keys());

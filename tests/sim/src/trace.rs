@@ -1,5 +1,5 @@
-//! What happened, in order: a digest of all of it, by which two runs are compared, and the last part
-//! in words, for who looks into a failure.
+//! The event trace: a digest of all events for comparing runs, and the latest events as text for
+//! debugging.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,18 +13,18 @@ const KEPT: usize = 50_000;
 /// Events that a failure shows.
 const SHOWN: usize = 300;
 
-/// Something that happened.
+/// A trace event.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A message met its fate.
+    /// A message was sent, with this fate.
     Sent(Flight, Fate),
-    /// A node's replica stands like this now: term, whether it leads, last entry of its log, applied.
+    /// A replica's new state: term, leadership, last log index, applied index.
     Stands(NodeId, ShardId, u64, bool, u64, u64),
-    /// A client sent something.
+    /// A client sent a command.
     Asked(u64, String),
-    /// And that is what came of it.
+    /// A client got an outcome.
     Answered(u64, String),
-    /// Something was done to the cluster.
+    /// An action on the cluster, such as a fault.
     Done(String),
 }
 
@@ -83,7 +83,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Takes note of an event at a time.
+    /// Records an event at time `nanos`.
     pub fn note(&mut self, nanos: u64, event: Event) {
         nanos.hash(&mut self.hasher);
         event.digest(&mut self.hasher);
@@ -94,25 +94,25 @@ impl Trace {
         self.last.push_back((nanos, event));
     }
 
-    /// A number that stands for all events so far.
+    /// Returns a hash of all events so far.
     pub fn digest(&self) -> u64 {
         self.hasher.finish()
     }
 
-    /// What is kept, an event a line.
+    /// Returns the retained events, one per line.
     pub fn lines(&self) -> impl DoubleEndedIterator<Item = String> + '_ {
         let line =
             |(nanos, event): &(u64, Event)| format!("{:>12.3} ms  {event}", *nanos as f64 / 1e6);
         self.last.iter().map(line)
     }
 
-    /// How many there were.
+    /// Returns the total number of events.
     pub fn count(&self) -> u64 {
         self.count
     }
 }
 
-/// The last events in words.
+/// Prints the last events.
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let skip = self.last.len().saturating_sub(SHOWN);

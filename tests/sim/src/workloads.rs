@@ -1,4 +1,4 @@
-//! The work of a run's clients, beside reading and writing their few keys.
+//! Workloads that run in addition to the clients' reads and writes.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -23,7 +23,7 @@ use super::world::{World, mortal};
 
 const CACHE_BYTES: u64 = 32 << 10;
 const WORKERS: usize = 3;
-/// A worker gives its node up after so long.
+/// Time after which a worker gives up on its node.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One kind of work.
@@ -33,13 +33,13 @@ pub enum Workload {
     Documents,
     /// The clients swap their values by a script.
     Scripts,
-    /// The clients' writes are staged first, as long ones are.
+    /// The clients' writes are staged, as large ones are.
     Staged,
-    /// Keys with deadlines overflow the memory. The clients' own have none, and must stay.
+    /// Keys with a TTL overflow the memory limit. The clients' keys have none, and must survive.
     FullCache,
     /// Workers wait for the jobs in a list.
     Jobs,
-    /// Clients count by pipelines, half of them with names of their own.
+    /// Clients increment counters in pipelines, half of them with their own dedup ids.
     Counters,
 }
 
@@ -48,7 +48,7 @@ pub enum Workload {
 pub struct Jobs {
     acknowledged: BTreeSet<String>,
     delivered: Vec<String>,
-    /// Waits whose end no worker has learnt. Each may have taken a job.
+    /// Blocking pops with an unknown outcome. Each may have consumed a job.
     doubted: usize,
 }
 
@@ -74,7 +74,7 @@ pub fn start(world: &Arc<World>, history: &History, until: u64) -> Arc<Mutex<Job
     jobs
 }
 
-/// Thinks for a moment, and draws the node for the next write. None when the time is over.
+/// Sleeps for a think time, and picks the node for the next write. Returns `None` when time is up.
 pub(crate) async fn next_member(world: &World, until: u64) -> Option<Arc<Member>> {
     while world.now() < until && !world.is_over() {
         world.sleep_us(1 + world.draw(world.plan().think_us / 4)).await;
@@ -86,7 +86,7 @@ pub(crate) async fn next_member(world: &World, until: u64) -> Option<Arc<Member>
     None
 }
 
-/// A client that changes documents and their index. The replicas judge it: their states must stay equal.
+/// A client that changes documents and their index. The check is that replica states stay equal.
 async fn change_documents(world: Arc<World>, history: History, until: u64) {
     const CREATE: &str = "FT.CREATE i ON JSON PREFIX 1 d SCHEMA $.n AS n NUMERIC $.text AS text TEXT $.tags AS tags \
                           TAG $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC COSINE";
@@ -116,7 +116,7 @@ async fn overflow(world: Arc<World>, history: History, until: u64) {
     let (mut has_limit, mut written_bytes) = (false, 0);
     while let Some(member) = next_member(&world, until).await {
         let number = history.next_value();
-        // A lone node takes the limit of its options at each start.
+        // A standalone node resets the limit from its options at each start.
         has_limit &=
             !world.plan().is_lone() || member.group.read().store().limit_bytes() == CACHE_BYTES;
         if !has_limit {
@@ -191,10 +191,11 @@ fn jobs_in(reply: &[u8]) -> Vec<String> {
 }
 
 impl Jobs {
-    /// Each job is with one worker or still in the list. `member` has applied all entries.
+    /// Checks that each job went to one worker or is still queued. `member` must have applied all
+    /// entries.
     ///
     /// # Errors
-    /// The jobs of which that is not true.
+    /// Lists the duplicated and lost jobs.
     pub fn judge(&self, member: &Member) -> Result<(), Violation> {
         let (words, mut reply) = ([&b"LRANGE"[..], b"queue", b"0", b"-1"], Vec::new());
         let (spec, at) = (CommandId::LRange.spec(), At { now_ms: 0, seed: 0 });

@@ -1,4 +1,4 @@
-//! The world of a simulation: its time, its chance, everything in it, one thing after the other.
+//! The simulated world: time, randomness, machines, and a single-threaded scheduler.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,14 +25,14 @@ use super::operations::StepTrap;
 use super::plan::Plan;
 use super::trace::{Event, Trace};
 
-/// Everything there is.
+/// The state of a simulation.
 pub struct World {
     plan: Plan,
     clock: Arc<AtomicU64>,
     executor: Arc<Executor>,
     rng: Mutex<Rng>,
     network: OnceLock<MemNetwork>,
-    /// How messages fare.
+    /// The network links.
     pub links: Mutex<Links>,
     machines: Mutex<BTreeMap<NodeId, Arc<Machine>>>,
     members: Mutex<BTreeMap<NodeId, Arc<Member>>>,
@@ -40,30 +40,30 @@ pub struct World {
     invariants: Mutex<BTreeMap<ShardId, Invariants>>,
     violation: Arc<Mutex<Option<Violation>>>,
     counts: Mutex<BTreeMap<&'static str, u64>>,
-    /// The operation that somebody executes at this moment; 0: none.
+    /// The client operation being executed, or 0.
     asking: AtomicU64,
-    /// Machines that are to stand still when they are next about to read, and for how long.
+    /// Pauses to inject before a machine's next read.
     traps: Mutex<BTreeMap<NodeId, Trap>>,
     /// Stops a coordinator before one of its steps.
     pub step_trap: StepTrap,
-    /// Nobody writes.
+    /// Client writes are suspended.
     quiet: AtomicBool,
-    /// The members are being changed.
+    /// A membership change is in progress.
     changing: AtomicBool,
     over: AtomicBool,
 }
 
-/// What a member's machine does as it reads the next time.
+/// A pause injected before a member's next read.
 #[derive(Clone, Copy, Debug)]
 pub enum Trap {
-    /// It stands still for so long.
+    /// The machine pauses for this long.
     Seen(Duration),
-    /// The same, and its clock does not show it.
+    /// The machine pauses, and so does its clock.
     Unseen(Duration),
 }
 
 impl World {
-    /// An empty one.
+    /// Creates a world without machines.
     pub fn new(plan: Plan) -> Arc<World> {
         let clock = Arc::<AtomicU64>::default();
         let mut rng = Rng::new(plan.seed);
@@ -89,17 +89,17 @@ impl World {
             over: AtomicBool::new(false),
         });
         let network = MemNetwork::new(Arc::new(Air(Arc::downgrade(&world))));
-        // It is set here alone.
+        // Cannot fail: it is set only here.
         let _ = world.network.set(network);
         world
     }
 
-    /// What is to happen.
+    /// Returns the run's parameters.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// What the nodes talk over.
+    /// Returns the in-memory network.
     pub fn network(&self) -> &MemNetwork {
         self.network.get().expect("made with the world")
     }
@@ -120,12 +120,12 @@ impl World {
         (!all.is_empty()).then(|| all.swap_remove(self.draw(all.len() as u64) as usize))
     }
 
-    /// Draws something.
+    /// Calls `draw` with the world's generator.
     pub fn draw_with<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut self.rng.lock())
     }
 
-    /// For how long a thread stands still where it may.
+    /// Draws a thread's pause at a pause point; usually zero.
     pub fn draw_pause(&self) -> Duration {
         let rng = &mut *self.rng.lock();
         match rng.once_in(self.plan.pause_once_in) {
@@ -134,37 +134,37 @@ impl World {
         }
     }
 
-    /// Counts something that happened.
+    /// Increments an event counter.
     pub fn count(&self, what: &'static str) {
         *self.counts.lock().entry(what).or_default() += 1;
     }
 
-    /// What was counted.
+    /// Returns the event counters.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.counts.lock().clone()
     }
 
-    /// Takes note of something.
+    /// Records an event in the trace.
     pub fn note(&self, event: Event) {
         self.trace.lock().note(self.now(), event);
     }
 
-    /// Takes note of something that was done.
+    /// Records an action in the trace.
     pub fn tell(&self, what: String) {
         self.note(Event::Done(what));
     }
 
-    /// Looks into what has happened.
+    /// Calls `look` with the trace.
     pub fn trace<T>(&self, look: impl FnOnce(&Trace) -> T) -> T {
         look(&self.trace.lock())
     }
 
-    /// The judges of one shard.
+    /// Calls `look` with a shard's invariant checkers.
     pub fn invariants<T>(&self, shard: ShardId, look: impl FnOnce(&mut Invariants) -> T) -> T {
         look(self.invariants.lock().entry(shard).or_default())
     }
 
-    /// Judges each shard that has ever had a replica.
+    /// Runs a check on each shard that has ever had a replica.
     pub fn judge_each(
         &self,
         mut look: impl FnMut(ShardId, &mut Invariants) -> Result<(), Violation>,
@@ -176,62 +176,62 @@ impl World {
         }
     }
 
-    /// Something is wrong: the first such is what counts.
+    /// Reports a violation. Only the first is kept.
     pub fn violated(&self, violation: Violation) {
         self.violation.lock().get_or_insert(violation);
     }
 
-    /// What is wrong.
+    /// Returns the first violation.
     pub fn violation(&self) -> Option<Violation> {
         self.violation.lock().clone()
     }
 
-    /// The operation that is executed at this moment.
+    /// Returns the client operation being executed.
     pub fn asking(&self) -> Option<u64> {
         Some(self.asking.load(Ordering::Relaxed)).filter(|operation| *operation != 0)
     }
 
-    /// Has a machine stand still for so long when it is next about to read.
+    /// Schedules a pause before a machine's next read.
     pub fn set_trap(&self, id: NodeId, trap: Trap) {
         self.traps.lock().insert(id, trap);
     }
 
-    /// For how long it is to stand still, now that it is there.
+    /// Takes the pause scheduled for a machine.
     pub fn spring_trap(&self, id: NodeId) -> Option<Trap> {
         self.traps.lock().remove(&id)
     }
 
-    /// Has clients write nothing, or again.
+    /// Suspends or resumes client writes.
     pub fn set_quiet(&self, quiet: bool) {
         self.quiet.store(quiet, Ordering::Relaxed);
     }
 
-    /// Whether nobody is to write.
+    /// Whether client writes are suspended.
     pub fn is_quiet(&self) -> bool {
         self.quiet.load(Ordering::Relaxed)
     }
 
-    /// Begins a change of the members, if none is under way.
+    /// Begins a membership change. Returns false if one is in progress.
     pub fn begin_change(&self) -> bool {
         !self.changing.swap(true, Ordering::Relaxed)
     }
 
-    /// It has come to its end.
+    /// Ends the membership change.
     pub fn end_change(&self) {
         self.changing.store(false, Ordering::Relaxed);
     }
 
-    /// Whether one is under way.
+    /// Whether a membership change is in progress.
     pub fn is_changing(&self) -> bool {
         self.changing.load(Ordering::Relaxed)
     }
 
-    /// Whether everybody is to come to an end.
+    /// Whether all tasks should exit.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Starts something that goes on beside all else.
+    /// Spawns a task.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let violation = Arc::clone(&self.violation);
         // The executor would swallow a panic.
@@ -242,18 +242,18 @@ impl World {
         })));
     }
 
-    /// Ends after so long.
+    /// Sleeps in simulated time.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
         let until = self.executor.now() + duration;
         Arc::clone(&self.executor).sleep_until(until)
     }
 
-    /// Ends after so many microseconds.
+    /// Sleeps for `us` simulated microseconds.
     pub fn sleep_us(&self, us: u64) -> impl Future<Output = ()> + Send + 'static {
         self.sleep(Duration::from_micros(us))
     }
 
-    /// Ends when that machine moves.
+    /// Waits while the machine is paused.
     pub async fn while_standing(&self, machine: &Machine) {
         while machine.is_up() && machine.stands_until() > self.now() {
             let until = Instant::from_nanos(machine.stands_until());
@@ -261,13 +261,13 @@ impl World {
         }
     }
 
-    /// Puts a machine there.
+    /// Adds a machine.
     pub fn add(&self, machine: Arc<Machine>) {
         machine.set_clock(self.now());
         self.machines.lock().insert(machine.id, machine);
     }
 
-    /// Takes one away for good.
+    /// Removes a machine permanently.
     pub fn discard(&self, machine: &Machine) {
         self.machines.lock().remove(&machine.id);
     }
@@ -283,7 +283,7 @@ impl World {
         members.values().filter(|member| member.runs()).cloned().collect()
     }
 
-    /// The node that runs under this name.
+    /// Returns the running node with this id.
     pub fn member(&self, id: NodeId) -> Option<Arc<Member>> {
         self.members.lock().get(&id).filter(|member| member.runs()).cloned()
     }
@@ -294,9 +294,9 @@ impl World {
         members.values().flat_map(|member| member.host.replicas()).filter(|it| it.runs()).collect()
     }
 
-    /// A replica that leads a shard, as far as it knows.
+    /// Returns a replica that considers itself the shard's leader.
     pub fn leader_of(&self, shard: ShardId) -> Option<Arc<Hosted>> {
-        // The one of the latest term: another may not know yet that it was unseated.
+        // Take the highest term: a deposed leader may not know yet.
         let leaders =
             self.replicas().into_iter().filter(|it| it.group.shard() == shard && it.group.leads());
         leaders.max_by_key(|replica| replica.group.status().term)
@@ -312,7 +312,7 @@ impl World {
         self.member(machine.id).is_some_and(|member| member.group.leads())
     }
 
-    /// Starts a node on `machine`. One of the first members knows at each start who they are.
+    /// Starts a node on `machine`. Initial members get the initial membership at every start.
     pub fn start_node(self: &Arc<Self>, machine: &Arc<Machine>) {
         let first = (1..=self.plan.members).map(|id| (NodeId(id), super::address(NodeId(id))));
         let first = (machine.id.0 <= self.plan.members).then(|| first.collect());
@@ -334,9 +334,9 @@ impl World {
         }
     }
 
-    /// Lets everything happen that happens until `end`, or until something is wrong or `enough`.
+    /// Runs until world time `end`, a violation, or `enough` returns true.
     pub fn run_until(self: &Arc<Self>, end: u64, mut enough: impl FnMut(&World) -> bool) {
-        /// No sound cluster has so much to do at one moment.
+        /// More steps than this without time advancing indicate a livelock.
         const STEPS_MAX: u32 = 20_000;
         let (mut moment, mut steps) = (self.now(), 0);
         while self.violation.lock().is_none() && !enough(self) {
@@ -352,7 +352,7 @@ impl World {
         }
     }
 
-    /// Does one thing that is ready, whichever it is; false when nothing is.
+    /// Runs one random ready task. Returns false if none is ready.
     fn step(self: &Arc<Self>) -> bool {
         let now = self.now();
         let ready = self.replicas().into_iter().filter(|replica| replica.is_ready(now)).map(Some);
@@ -361,7 +361,7 @@ impl World {
             Some(None) => drop(self.executor.run_one()),
             None => return false,
         }
-        // A clock that showed something else for a moment.
+        // Restore any clock that an injected bug rewound.
         self.machines.lock().values().for_each(|machine| machine.set_clock(now));
         self.members().iter().for_each(|member| member.write_log(self));
         let replicas = self.replicas();
@@ -375,12 +375,12 @@ impl World {
         true
     }
 
-    /// Looks at what is durable on the machines.
+    /// Checks the durability invariant on all disks.
     pub fn look_at_disks(&self) {
         self.judge_each(|shard, invariants| invariants.look_at_disks(shard, &self.machines()));
     }
 
-    /// Moves time to when something happens next; false when that is not before `end`.
+    /// Advances time to the next timer. Returns false if that is not before `end`.
     fn advance(&self, end: u64) -> bool {
         let replicas: Vec<_> = self.members().iter().flat_map(|it| it.host.replicas()).collect();
         let next = replicas.iter().filter_map(|replica| replica.next_timer());
@@ -401,7 +401,7 @@ impl World {
         true
     }
 
-    /// Clears away nodes whose machines have failed.
+    /// Tears down nodes whose machines have failed.
     fn bury_the_dead(&self) {
         let dead: Vec<_> = self.members.lock().extract_if(.., |_, member| !member.runs()).collect();
         for (id, member) in dead {
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// Brings everything to an end, so that nothing is left of it.
+    /// Stops all nodes and tasks, so that nothing leaks.
     pub fn wind_up(self: &Arc<Self>) {
         const STEPS: usize = 1_000_000;
         self.over.store(true, Ordering::Relaxed);
@@ -432,7 +432,7 @@ impl World {
     }
 }
 
-/// What carries the messages.
+/// Schedules message delivery.
 struct Air(Weak<World>);
 
 impl Air {
@@ -463,7 +463,7 @@ impl Scheduler for Air {
     }
 }
 
-/// Runs `future` and says meanwhile for which operation that is.
+/// Runs `future` with `operation` as the current client operation.
 pub async fn on_behalf_of<T>(
     world: &World,
     operation: u64,
@@ -479,8 +479,8 @@ pub async fn on_behalf_of<T>(
     .await
 }
 
-/// Waits for `future` for as long as the node runs, and its machine moves, and at most `longest`;
-/// None when it came to no end.
+/// Runs `future` as a task of `member`, suspended while its machine is paused. Returns `None` if
+/// the node crashes or `longest` elapses.
 pub async fn mortal<T>(
     world: &World,
     member: &Member,
@@ -498,7 +498,7 @@ pub async fn mortal<T>(
                 return Poll::Ready(None);
             }
             match future.as_mut().poll(cx) {
-                // Whatever it has heard, it tells nobody if its machine failed with that.
+                // Discard the result if the machine failed while producing it.
                 Poll::Ready(outcome) => Poll::Ready(Some(member.runs().then_some(outcome))),
                 Poll::Pending => Poll::Pending,
             }

@@ -1,5 +1,5 @@
-//! Three members of a group in one process, over the in-memory network: one leads, each takes
-//! writes and reads, and what was acknowledged survives the leader.
+//! Three members in one process, over the in-memory network: one leads, all accept reads and
+//! writes, and acknowledged writes survive a failover.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -32,21 +32,21 @@ use cairn_protocol::resp::Argv;
 use cairn_tests::process;
 use tokio::runtime::{Handle, Runtime};
 
-/// What is cut, and what has passed.
+/// Injected network faults.
 struct Cuts {
-    /// A member that nothing comes to or from.
+    /// The id of the isolated member.
     off: AtomicU64,
-    /// So many pieces of pools pass, and no more.
+    /// Remaining number of snapshot chunks to deliver.
     pieces: AtomicU64,
 }
 
-/// Takes one of so many; false when there is none left.
+/// Decrements `left`. Returns false if it is zero.
 fn take_one(left: &AtomicU64) -> bool {
     let less = |left: u64| left.checked_sub(1);
     left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok()
 }
 
-/// Delivers at once, on a runtime of its own, unless that is cut.
+/// Delivers messages immediately on its own runtime, unless the link is cut.
 struct OnRuntime(Handle, Arc<Cuts>);
 
 impl Scheduler for OnRuntime {
@@ -78,7 +78,7 @@ impl Scheduler for OnRuntime {
 struct Answers {
     router: Arc<Router>,
     metrics: Metrics,
-    /// So many times it says that it is going when it is asked for the rest of a reply.
+    /// Remaining number of requests for a reply's next chunk to refuse as unavailable.
     going: Arc<AtomicU64>,
 }
 
@@ -107,7 +107,7 @@ struct MemberNode {
     driver_thread: DriverThread,
     committer_thread: CommitterThread,
     metrics: Metrics,
-    /// Why it stopped, as its process is told.
+    /// The stop reasons reported to the process.
     stops: Arc<Mutex<Vec<String>>>,
     /// See [`Answers`].
     going: Arc<AtomicU64>,
@@ -167,7 +167,7 @@ impl MemberNode {
     }
 
     fn stop(self) {
-        // Where the log was closed on purpose it has something to say.
+        // Fails if the test closed the log on purpose.
         let _ = self.committer_thread.stop();
         self.driver_thread.stop();
     }
@@ -176,7 +176,7 @@ impl MemberNode {
         self.call_all(&[command]).await
     }
 
-    /// Commands that come together, as those of a pipeline.
+    /// Executes commands as one pipeline.
     async fn call_all(&self, commands: &[&str]) -> String {
         let mut submission = Submission::new();
         let stats = self.metrics.shard();
@@ -215,7 +215,7 @@ fn leader(nodes: &[MemberNode]) -> usize {
     }
 }
 
-/// Three members that are one group, and what they run on.
+/// A group of three members, with their runtime and network.
 struct Three {
     runtime: Runtime,
     network: MemNetwork,
@@ -231,7 +231,7 @@ impl Three {
             .enable_all()
             .build()
             .expect("a runtime");
-        // Nothing is kept in these logs for a member that was slow at the start: it is sent a pool.
+        // These logs retain nothing, so a member that starts slowly needs a snapshot.
         let cuts = Arc::new(Cuts { off: AtomicU64::new(0), pieces: AtomicU64::new(u64::MAX) });
         let scheduler = OnRuntime(runtime.handle().clone(), Arc::clone(&cuts));
         let network = MemNetwork::new(Arc::new(scheduler));
@@ -258,14 +258,14 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
     assert!(process::eventually(Duration::from_secs(20), done), "{what}");
 }
 
-/// A log that takes no vote ends the member's openraft: its process must hear of it.
+/// Failing to persist a vote stops openraft, and the process must be notified.
 // Promise: failures.md#a-member-that-stops-by-itself
 #[test]
 #[ignore = "slow"]
 fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
     let Three { runtime: _runtime, network, mut nodes, _dirs, .. } = Three::start();
     let fallen = nodes.remove(leader(&nodes));
-    // What it applied at first is committed, and purged.
+    // Let the initial entries be checkpointed and purged.
     std::thread::sleep(Duration::from_millis(300));
     nodes[0].group.log().close().expect("closes");
     network.leave(fallen.id);
@@ -277,8 +277,8 @@ fn a_member_whose_vote_cannot_be_kept_stops_and_says_so() {
     nodes.into_iter().for_each(MemberNode::stop);
 }
 
-/// One that applies nothing more leads no more, says why while nobody else leads, and sends what it
-/// is asked to whoever does.
+/// A halted member steps down, reports the reason while there is no leader, and then forwards to
+/// the new one.
 // Promise: failures.md#a-member-that-stops-by-itself
 #[test]
 #[ignore = "slow"]
@@ -315,7 +315,7 @@ fn three_members_agree_and_outlive_their_leader() {
                 assert_eq!(got, format!("$1\r\n{at}\r\n"));
             }
             if !node.group.leads() {
-                // The leader leaves what takes long to the connection that asks.
+                // On the leader, slow reads are left to the client's connection.
                 assert_eq!(node.call("KEYS nosuch*").await, "*0\r\n");
             }
         }
@@ -332,8 +332,8 @@ fn three_members_agree_and_outlive_their_leader() {
     nodes.into_iter().for_each(MemberNode::stop);
 }
 
-/// The rest of a long answer is not to be had, and whoever has it says that it did not even look: what
-/// is answered has been executed all the same, once.
+/// The leader refuses the request for the rest of a large reply as not executed. The write itself
+/// was executed, and must not run again.
 // Promise: consistency.md#in-a-cluster
 #[test]
 fn a_write_whose_long_answer_is_cut_off_is_not_executed_again() {
@@ -352,14 +352,14 @@ fn a_write_whose_long_answer_is_cut_off_is_not_executed_again() {
     assert_eq!(three.nodes[at].going.load(Ordering::SeqCst), 0, "no rest was asked for");
     assert_eq!(three.call(at, "GET counter"), "$1\r\n2\r\n", "executed twice");
     assert!(said == whole.replacen(":1", ":2", 1), "the repetition has another reply");
-    // What only reads is asked again.
+    // A read is simply retried.
     three.nodes[at].going.store(1, Ordering::SeqCst);
     let read = three.call(through, "LRANGE long 0 -1");
     assert!(read.starts_with("*20\r\n") && read.len() > 20 * piece.len());
     three.nodes.into_iter().for_each(MemberNode::stop);
 }
 
-/// Those of a pipeline draw each for itself: asked of the leader, through another member, and behind a
+/// Each read in a pipeline gets its own randomness: at the leader, through a follower, and after a
 /// write.
 #[test]
 fn random_reads_of_a_pipeline_differ() {
@@ -380,8 +380,8 @@ fn random_reads_of_a_pipeline_differ() {
     three.nodes.into_iter().for_each(MemberNode::stop);
 }
 
-/// A long value is read aside, from a root that is pinned: what the same pipeline reads behind it is
-/// not older.
+/// A large value is read on another thread from a pinned root. Later reads in the pipeline must not
+/// see older data.
 #[test]
 #[ignore = "slow"]
 fn reads_of_a_pipeline_do_not_go_backwards() {
@@ -407,8 +407,7 @@ fn reads_of_a_pipeline_do_not_go_backwards() {
     three.nodes.into_iter().for_each(MemberNode::stop);
 }
 
-/// A pool on its way to a member is cut off in the middle, and clients go on writing: it goes on
-/// where it stopped.
+/// An interrupted snapshot transfer resumes where it stopped, although clients keep writing.
 // Promise: failures.md#a-member-that-was-away
 #[test]
 #[ignore = "slow"]
@@ -428,7 +427,7 @@ fn a_pool_goes_on_where_it_was_cut_off_although_much_is_written() {
     (0..4).for_each(write);
     let has = behind.group.applied();
     eventually("nothing is purged", || group.status().purged.is_some_and(|at| at.0 > has.0 + 100));
-    // What is sent is of the last commit: it has all of that by then.
+    // The snapshot is the last checkpoint, so wait until that includes all writes.
     let head = || group.read().store().export().head().clone();
     eventually("nothing is committed", || head().applied().1 == group.applied());
     let chunks = head().chunks();

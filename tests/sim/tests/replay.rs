@@ -1,5 +1,6 @@
-//! A lone node's state is what a replay of its log makes, whichever way its entries took: in pipelines, as
-//! transactions, as scripts whose trial was kept, as pieces of long values, beside waiting clients, or as voids.
+//! A standalone node's state equals a replay of its log, whichever path the entries took:
+//! pipelines, transactions, scripts whose speculative writes were kept, chunks of large values,
+//! deliveries to blocked clients, or aborted operations.
 //!
 //! `CAIRN_SEED=n` repeats one history, `CAIRN_SEEDS=n` runs that many.
 
@@ -30,7 +31,7 @@ fn write_a_history(node: &Node, seed: u64, has_panics: bool) -> Conn {
             &["BLMOVE", "in", "out", "LEFT", "RIGHT", "0"],
         )
     };
-    // A trial is kept only while nobody waits.
+    // Speculative writes are kept only while no client is blocked.
     let mut waiting = vec![wait()];
     for (number, step) in stream(seed, STEPS).into_iter().enumerate() {
         let mut args = match step {
@@ -71,7 +72,7 @@ fn a_lone_node_holds_what_the_replay_of_its_log_makes() {
         let node = options.env("TEST_CAIRN_PANIC_AT", "poison").start();
         let digest = |node: &Node| call_ok(node.address(), &["DEBUG", "DIGEST"]).text();
         call_ok(node.address(), &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
-        // A void ends an epoch, and leaves less to replay.
+        // An aborted operation ends an epoch, which leaves less to replay.
         let _open = write_a_history(&node, seed, seed % 4 == 0);
         let index: u64 = node.info("raft_applied_index").parse().expect("a number");
         let live = digest(&node);
@@ -82,7 +83,7 @@ fn a_lone_node_holds_what_the_replay_of_its_log_makes() {
     }
 }
 
-/// The hash of what the pool and the log of a stopped node come to, which ends with entry `index`.
+/// Recovers a stopped node whose log ends at `index`, and returns its state hash.
 fn recover(dir: &std::path::Path, index: u64) -> u64 {
     use cairn_node::ops::config::Durability;
     let all = cairn_node::shard::recovery::recover_all(dir, Durability::Always, 1 << 30);

@@ -1,8 +1,8 @@
-//! Clusters in one process, each from a seed: see [`cairn_sim`].
+//! Deterministic cluster simulations: see [`cairn_sim`].
 //!
-//! `CAIRN_SEED=n` repeats one run and shows what happened in it, `CAIRN_SCHEDULES=n` runs that many,
-//! `CAIRN_SCENE` and `CAIRN_BUG` name the only ones that are wanted:
-//! `CAIRN_SCHEDULES=5000 cargo test --release -p cairn-sim --test simulation -- --include-ignored --skip how_often`.
+//! `CAIRN_SEED=n` repeats one run and prints its trace, `CAIRN_SCHEDULES=n` sets the number of
+//! runs, and `CAIRN_SCENE` and `CAIRN_BUG` select one scenario or bug: `CAIRN_SCHEDULES=5000 cargo
+//! test --release -p cairn-sim --test simulation -- --include-ignored --skip how_often`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -21,7 +21,6 @@ use cairn_tests::rng;
 /// The runs of a test in the full tier. A time limit would give a faster machine other seeds.
 const USUAL: u64 = 10;
 
-/// How many runs are wanted, if somebody says so.
 fn wanted() -> Option<u64> {
     setting("CAIRN_SCHEDULES")
 }
@@ -31,7 +30,7 @@ fn seeds(full: u64) -> Vec<u64> {
     wanted().map_or_else(|| rng::seeds(full), |runs| exactly(runs).collect())
 }
 
-/// Whether it is the one that a variable names, or none is named.
+/// Whether the environment variable is unset or names `what`.
 fn is_named(variable: &str, what: &impl Debug) -> bool {
     std::env::var(variable).map_or(true, |name| name == format!("{what:?}"))
 }
@@ -52,7 +51,8 @@ fn a_calm_cluster_elects_once_and_answers_everything() {
     }
 }
 
-/// The counts of a short, calm run of three members in memory, whose clients hardly think.
+/// Returns the counters of a short, fault-free run of three in-memory members with minimal think
+/// time.
 fn busy(clients: u64, workload: Option<Workload>) -> BTreeMap<&'static str, u64> {
     let (kind, chaos) = (LogKind::Memory, Duration::from_millis(800));
     let plan = Plan { members: 3, keys: 8, think_us: 100, kind, chaos, ..Plan::calm(1) };
@@ -127,7 +127,7 @@ fn nothing_acknowledged_is_lost_whatever_goes_wrong() {
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_lost_while_keys_move_between_shards() {
-    // These runs are long, so the usual test has time for few. It takes the same ones each time.
+    // These runs are slow, so the default is a few fixed seeds.
     let is_chosen = wanted().is_some() || std::env::var_os("CAIRN_SEED").is_some();
     let seeds: fn(u64) -> Vec<u64> = if is_chosen { seeds } else { |_| vec![66, 48] };
     run_all(seeds, 2, |seed| Plan::draw(seed).spread());
@@ -143,7 +143,7 @@ fn nothing_is_lost_where_one_promise_counts() {
     }
 }
 
-/// Interrupts an operation before each of its steps. The usual run has one of the faults, by its seed.
+/// Interrupts an operation before each of its steps. The seed selects the fault.
 fn interrupt(kind: Kind) {
     let plan = |seed: u64| {
         Plan::interrupted(seed, kind, Fault::ALL[(seed.wrapping_add(kind as u64) % 3) as usize])
@@ -216,7 +216,7 @@ fn a_staged_write_is_done_whole_or_not_at_all_whatever_goes_wrong() {
     run_with(Workload::Staged, "writes staged");
 }
 
-/// Its scripts keep their trials, and its stages are applied in place.
+/// Covers the fast paths: keeping a script's speculative writes, and staging in place.
 #[test]
 #[ignore = "slow"]
 fn a_lone_node_loses_nothing_whatever_goes_wrong() {
@@ -239,7 +239,7 @@ fn a_leader_that_hands_over_does_not_spin() {
     run_all(|_| vec![9], 1, |seed| Plan { tail_bytes: 0, ..counting(seed) });
 }
 
-/// Clients hurry to one key, so that reads at different nodes follow a write closely.
+/// Returns a plan with one contended key, so that reads at different nodes closely follow writes.
 fn crowded(seed: u64) -> Plan {
     let chaos = Duration::from_millis(1500);
     Plan {
@@ -268,7 +268,8 @@ fn counting(seed: u64) -> Plan {
     Plan { workload: Some(Workload::Counters), ..Plan::draw(seed) }
 }
 
-/// A calm run shows first that the workload gets its work `done`, and does the same each time.
+/// Runs a workload under faults, after checking that without faults it is deterministic and
+/// increments the counter `done`.
 fn run_with(workload: Workload, done: &str) {
     let workload = Some(workload);
     let [one, other] = [(); 2].map(|()| run(Plan { workload, think_us: 50_000, ..Plan::calm(1) }));
@@ -277,7 +278,7 @@ fn run_with(workload: Workload, done: &str) {
     run_all(seeds, USUAL, |seed| Plan { workload, tail_bytes: 0, ..Plan::draw(seed) });
 }
 
-/// Puts a bug in and says by what it is caught in the run of a seed.
+/// Runs a plan with an injected bug, and returns the resulting violation.
 fn hunt(bug: Bug, plan: Plan) -> Option<String> {
     let seed = plan.seed;
     let keeps_events = std::env::var_os("CAIRN_SEED").is_some();
@@ -292,12 +293,12 @@ fn hunt(bug: Bug, plan: Plan) -> Option<String> {
     Some(what.to_owned())
 }
 
-/// The seeds from zero on, or the one that is asked for.
+/// Returns seeds `0..runs`, or `CAIRN_SEED` if set.
 fn fixed(runs: u64) -> Vec<u64> {
     if std::env::var_os("CAIRN_SEED").is_some() { seeds(1) } else { (0..runs).collect() }
 }
 
-/// A bug must be caught within so many runs, and by what it breaks.
+/// Asserts that the invariant `by` catches `bug` within `runs` runs.
 fn is_caught(bug: Bug, runs: u64, by: &str) {
     let (start, runs) = (Instant::now(), fixed(runs));
     let caught = runs.iter().find_map(|seed| hunt(bug, plan(bug, *seed)));
@@ -306,10 +307,10 @@ fn is_caught(bug: Bug, runs: u64, by: &str) {
     println!("{:?}", start.elapsed());
 }
 
-/// The scene in which a bug comes to light.
+/// Returns the scenario that exposes a bug.
 fn scene(bug: Bug) -> Option<Scene> {
     match bug {
-        // Whatever goes wrong shows it.
+        // These need no scenario.
         Bug::SyncIgnored | Bug::RepetitionUnseen | Bug::FollowerBehind | Bug::FollowerAhead => None,
         // It has a plan of its own.
         Bug::FenceIgnored => None,
@@ -322,7 +323,7 @@ fn scene(bug: Bug) -> Option<Scene> {
     }
 }
 
-/// The runs of a bug: those of its scene, or any.
+/// Returns a plan that can expose `bug`.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let any = match bug {
         Bug::RepetitionUnseen => counting,

@@ -1,4 +1,4 @@
-//! Many groups with nothing to do.
+//! Many idle Raft groups.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -129,7 +129,7 @@ pub fn run() {
             nodes[at].0.write().insert(shard, group);
         }
     }
-    // One thread a node, whatever it has of groups.
+    // One thread per node, regardless of the number of groups.
     let drivers = nodes.each_ref().map(|node| {
         let groups: Vec<_> = node.0.read().values().cloned().collect();
         DriverThread::start(groups).expect("a thread")
@@ -141,7 +141,7 @@ pub fn run() {
     };
     let all_led = || led().count() == GROUPS as usize;
     assert!(process::eventually(Duration::from_secs(60), all_led), "not every group has a leader");
-    // What their births set off is over by then.
+    // Let startup work finish.
     std::thread::sleep(Duration::from_secs(2));
     let leaders = || nodes.iter().map(|n| n.0.read().values().filter(|g| g.leads()).count());
     let terms = || -> u64 {

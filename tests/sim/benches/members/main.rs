@@ -1,20 +1,18 @@
-//! What members cost and how they come back.
+//! The cost and recovery time of cluster members.
 //!
-//! - `restart-memory`, `restart-file`: a follower with 10 M keys is ended (by kill -9 and by
-//!   SIGTERM), the leader takes writes for a second, and the follower is started again: from exec to
-//!   its first PING, to its first right GET behind READONLY (of a key that its pool holds), and until
-//!   it has what the leader had at its start. It must come back by the log: a follower that took the
-//!   leader's pool ends the bench.
-//! - `snapshot`: a follower that was away for longer than the log keeps gets the pool of 1 M keys,
-//!   while 50 connections write in pipelines of 16: the leader's throughput, and how long its write
-//!   lock was held at a time, before, during and after.
-//! - `idle`: 64 groups of three members, nothing to do: processor time and memory. The groups of one
-//!   process are one shard yet, so here all three members of each are built in this process, over
-//!   three real QUIC transports, each group with a pool and a log of its own.
+//! - `restart-memory`, `restart-file`: a follower with 10 M keys is stopped (by kill -9 and by
+//!   SIGTERM), misses a second of writes, and restarts. Measures from exec to its first PING, to
+//!   its first correct READONLY GET (of a key in its pool), and until it has caught up. It must
+//!   catch up from the log: a snapshot transfer fails the benchmark.
+//! - `snapshot`: a follower that is behind the retained log gets a snapshot of 1 M keys while 50
+//!   connections write in pipelines of 16. Measures the leader's throughput and write lock hold
+//!   times before, during and after.
+//! - `idle`: CPU time and memory of 64 idle groups of three. All members run in this process, over
+//!   three real QUIC transports, each with its own pool and log.
 //!
 //! `cargo bench -p cairn-sim --bench members`; `CAIRN_BENCH_ONLY` (one of the names above),
 //! `CAIRN_BENCH_KEYS` (instead of 10 M and 1 M), `CAIRN_BENCH_ROUNDS` (5 restarts, 3 snapshots),
-//! `CAIRN_BENCH_SECONDS` (10) of idleness, `CAIRN_SEED` for the keys that are drawn.
+//! `CAIRN_BENCH_SECONDS` (10) for `idle`, `CAIRN_SEED` for the random keys.
 
 mod idle;
 
@@ -30,10 +28,10 @@ use cairn_tests::resp::Conn;
 use cairn_tests::rng;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Keys that no load overwrites, so that what a GET must answer is known.
+/// Number of keys that are never overwritten, so that their values are known.
 const PROBES: u64 = 1000;
 const PATIENCE: Duration = Duration::from_secs(120);
-/// What a follower logs when the leader's pool has taken the place of its own.
+/// The log message of a follower that has installed a snapshot.
 const TOOK_POOL: &str = "took the place of this node's";
 
 fn main() {
@@ -61,10 +59,10 @@ fn keys(usual: u64) -> u64 {
     keys.max(2 * PROBES)
 }
 
-/// A cluster with these keys, and who leads it.
+/// Returns a cluster loaded with `keys` keys, and its leader's index.
 fn filled(dir: &Scratch, keys: u64, options: &[(&str, &str)]) -> (Cluster, usize) {
     let mut cluster = Cluster::plan(dir.path());
-    // Room for the keys three times over, for the copies that overwriting makes.
+    // Three times the data size, to leave headroom for copy-on-write.
     cluster.set("memory", &(keys * 160 * 3).max(1 << 30).to_string());
     cluster.set("durability", "always");
     options.iter().for_each(|(name, value)| cluster.set(name, value));
@@ -98,7 +96,7 @@ fn index(node: &Node, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// Asks until the answer is right; how long that took since `start`.
+/// Polls until `is_right` holds. Returns the time since `start`.
 fn until(start: Instant, mut is_right: impl FnMut() -> bool) -> Duration {
     while !is_right() {
         assert!(start.elapsed() < PATIENCE, "it does not come back");
@@ -107,7 +105,7 @@ fn until(start: Instant, mut is_right: impl FnMut() -> bool) -> Duration {
     start.elapsed()
 }
 
-/// What a follower answers by itself.
+/// Reads a key locally at a follower, with READONLY.
 fn own_get(address: SocketAddr, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
     let mut conn: Conn = open(address, Duration::from_secs(1))?;
     conn.call(&["READONLY"])?;
@@ -118,7 +116,7 @@ fn restart(medium: Medium, seed: u64) {
     let (keys, dir) = (keys(10_000_000), Scratch::new(medium));
     let (mut cluster, leader) = filled(&dir, keys, &[]);
     let follower = (leader + 1) % 3;
-    // What is asked for lies in the pool; what came in the last second is there once it is in step.
+    // Wait until the probe keys are checkpointed, so that they are readable before catch-up.
     let filled = applied(cluster.node(leader));
     until(Instant::now(), || index(cluster.node(follower), "snapshot_index") >= filled);
     let mut table = Table::new(&["ended by", "until", "median ms", "min ms", "max ms"]);
@@ -167,11 +165,11 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The leader over some time.
+/// The leader's statistics over an interval.
 struct Window {
     per_second: f64,
     seconds: f64,
-    /// Microseconds under which half, 99 % and all of the holds of its write lock lie.
+    /// p50, p99 and maximum hold time of the write lock, in microseconds.
     holds_us: [f64; 3],
 }
 
@@ -192,9 +190,9 @@ fn watch(leader: &Node, during: impl FnOnce()) -> Window {
 }
 
 fn snapshot(seed: u64) {
-    /// Entries behind which a follower counts as in step: some are always on their way.
+    /// Maximum lag, in entries, of a caught-up follower: some are always in flight.
     const ON_THE_WAY: u64 = 200;
-    /// More than is written while the pool is sent: what is needed then is not held back.
+    /// More than is written during the transfer, which does not hold back log purging.
     const LOG_KEEP: &str = "64mb";
     let (keys, dir) = (keys(1_000_000), Scratch::new(Medium::Memory));
     let (mut cluster, leader) = filled(&dir, keys, &[("log-keep", LOG_KEEP)]);
@@ -265,8 +263,7 @@ fn snapshot(seed: u64) {
     }
     println!("A follower gets the pool of {keys} keys while 50 connections write:\n");
     table.print();
-    // The third node's part in every write costs processors too, on one machine: that is not the
-    // transfer's doing.
+    // On one machine, replicating to the third node costs CPU regardless of the transfer.
     println!(
         "\nThe leader's throughput meanwhile: {:.2} of what it is with three nodes in step, {:.2} of \
          what it was with two.",

@@ -1,6 +1,6 @@
-//! No acknowledged write is lost: each is in an entry that was applied, and stays there.
+//! No acknowledged write is lost: each is in an applied entry.
 //!
-//! And what clients saw has one order that explains it all: [`cairn_tests::linearize`].
+//! [`cairn_tests::linearize`] also checks that the history is linearizable.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use super::log_matching::LogMatching;
 use super::state_machine_safety::StateMachineSafety;
 use super::{Result, Violation};
 
-/// What clients were told is done: values of which each is written once.
+/// The unique values of acknowledged writes.
 #[derive(Default)]
 pub struct Acknowledged(Vec<String>);
 
 impl Acknowledged {
-    /// The write of that value was acknowledged.
+    /// Records an acknowledged write.
     pub fn note(&mut self, value: String) {
         self.0.push(value);
     }
 
-    /// How many were.
+    /// Returns the number of acknowledged writes.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The entries that hold them, in the order in which they were acknowledged.
+    /// Returns each write's log index, in acknowledgement order.
     pub(super) fn places(
         &self,
         chosen: &StateMachineSafety,
@@ -37,7 +37,7 @@ impl Acknowledged {
             let ends = payload.len().saturating_sub(VALUE_BYTES - 1);
             let values = (0..ends).map(|at| &payload[at..at + VALUE_BYTES]);
             for value in values.filter(|bytes| is_value(bytes)) {
-                // Later entries have it in a repetition, or in the reply of a script.
+                // Keep the first: later entries contain the value in a retry or a script's reply.
                 places.entry(value).or_insert(id.index);
             }
         }
@@ -51,7 +51,7 @@ impl Acknowledged {
     }
 }
 
-/// What clients write begins with a letter and so many digits.
+/// Length of a value's prefix: a letter and eight digits.
 const VALUE_BYTES: usize = 9;
 
 fn is_value(bytes: &[u8]) -> bool {

@@ -1,6 +1,5 @@
-//! Applied never beyond durable: what any member has applied is on the media of a majority, so that
-//! no failure of all of them takes it ("before responding to RPCs, servers update their persistent
-//! state", Ongaro, Figure 3.1).
+//! Every applied entry is durable on a majority, so it survives a crash of all members ("before
+//! responding to RPCs, servers update their persistent state", Ongaro, Figure 3.1).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ impl Durability {
                 having.push(machine.id);
             }
         }
-        // A member whose machine is gone for good had what it had. So had one of a new shard that was given up.
+        // Assume that a discarded machine or a removed replica had the entry.
         let is_there = |id: &NodeId| {
             machines.iter().any(|machine| machine.id == *id && !machine.has_given_up(shard))
         };

@@ -6,7 +6,7 @@ use cairn_protocol::ids::NodeId;
 
 use super::{Look, Result, Violation};
 
-/// Who led which term.
+/// The leader of each term.
 #[derive(Default)]
 pub(super) struct ElectionSafety(BTreeMap<u64, NodeId>);
 

@@ -1,10 +1,8 @@
-//! What a leader answers was current when it was read: at that moment its state held every write that
-//! had been acknowledged anywhere.
+//! A lease read sees every write that had been acknowledged anywhere when the state was read.
 //!
-//! Stricter than linearizability, which lets a read take effect at any moment between its question
-//! and its answer: one that is made after its lease was looked at, and long after, may see what was
-//! there at the look. Reads for which a leader asked its peers, or a follower its leader, hold what had been
-//! acknowledged when the client asked.
+//! This is stricter than linearizability, which lets a read take effect at any time between request
+//! and reply, and would allow a read long after its lease check to see the state as of that check.
+//! Read-index and follower reads must see the writes acknowledged before the request.
 
 use std::collections::BTreeMap;
 
@@ -14,44 +12,44 @@ use super::{Result, Violation};
 
 const INVARIANT: &str = "what a leader answers was current when it was read";
 
-/// A state was looked at, to answer a client.
+/// One read of a replica's state for a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
-    /// Whose state.
+    /// The node that was read.
     pub node: NodeId,
-    /// The last entry in it.
+    /// Its applied index.
     pub applied: LogIndex,
-    /// It is answered if a lease holds.
+    /// Whether the read relies on a lease.
     pub by_lease: bool,
 }
 
-/// All reads, by the numbers of the operations that they are for.
+/// All reads, by operation number.
 #[derive(Default)]
 pub struct FreshReads {
     open: BTreeMap<u64, Open>,
     answered: Vec<(u64, Vec<Due>)>,
 }
 
-/// One that is not answered yet.
+/// A read that is not answered yet.
 struct Open {
     /// Writes that had been acknowledged when the client asked.
     acknowledged: usize,
     readings: Vec<Due>,
 }
 
-/// A reading, and how many of the acknowledged writes it has to hold.
+/// A read attempt, and how many acknowledged writes it must see.
 struct Due {
     reading: Reading,
     acknowledged: usize,
 }
 
 impl FreshReads {
-    /// A client asks, after so many acknowledged writes.
+    /// Records a request, sent after `acknowledged` writes.
     pub fn ask(&mut self, operation: u64, acknowledged: usize) {
         self.open.insert(operation, Open { acknowledged, readings: Vec::new() });
     }
 
-    /// Somebody reads for it, after so many.
+    /// Records a read attempt, made after `acknowledged` writes.
     pub fn read(&mut self, operation: u64, reading: Reading, acknowledged: usize) {
         if let Some(open) = self.open.get_mut(&operation) {
             let acknowledged = if reading.by_lease { acknowledged } else { open.acknowledged };
@@ -59,18 +57,18 @@ impl FreshReads {
         }
     }
 
-    /// The client has its answer.
+    /// Records that the client got its reply.
     pub fn answer(&mut self, operation: u64) {
         let open = self.open.remove(&operation);
         self.answered.extend(open.map(|open| (operation, open.readings)));
     }
 
-    /// How many were answered.
+    /// Returns the number of answered reads.
     pub fn count(&self) -> usize {
         self.answered.len()
     }
 
-    /// `places`: the entries of the writes that were acknowledged, in the order in which they were.
+    /// Checks all answered reads. `places` holds the writes' log indexes in acknowledgement order.
     pub(super) fn judge(&self, places: &[LogIndex]) -> Result {
         let mut newest = vec![LogIndex(0)];
         for place in places {
@@ -78,7 +76,7 @@ impl FreshReads {
         }
         let is_fresh = |due: &Due| due.reading.applied >= newest[due.acknowledged];
         for (operation, readings) in &self.answered {
-            // Tried again, it was read more than once, and any of them may be the answer.
+            // A retried read has several attempts, any of which may have produced the reply.
             if readings.iter().any(is_fresh) {
                 continue;
             }
@@ -102,8 +100,8 @@ impl FreshReads {
 mod tests {
     use super::*;
 
-    /// What a read after entry `applied` comes to, of which entry 7 was acknowledged when the client
-    /// asked and entry 9 when it was made.
+    /// Checks a read at index `applied`, with entry 7 acknowledged before the request and entry 9
+    /// before the read.
     fn judged(applied: u64, by_lease: bool) -> Result {
         let mut reads = FreshReads::default();
         reads.ask(1, 1);

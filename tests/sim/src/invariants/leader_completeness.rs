@@ -9,7 +9,7 @@ use super::log_matching::read;
 use super::state_machine_safety::StateMachineSafety;
 use super::{Look, Result, Violation};
 
-/// Leaders that were judged: when they come to lead, for from then on they only append.
+/// Leaders already checked. Once at election suffices, since a leader only appends.
 #[derive(Default)]
 pub(super) struct LeaderCompleteness(BTreeSet<(u64, NodeId)>);
 
@@ -25,7 +25,7 @@ impl LeaderCompleteness {
         }
         let Some(first) = look.log.first.filter(|first| *first <= last) else { return Ok(()) };
         let held = read(look, first, last)?;
-        // A node that stood still may learn of its election when a later term has begun.
+        // A paused node may learn of its election after a later term has begun.
         let earlier = chosen.chosen().filter(|id| id.term.0 <= look.term);
         for id in earlier.filter(|id| id.index >= first && id.index <= last) {
             if held[(id.index.0 - first.0) as usize].term != id.term {

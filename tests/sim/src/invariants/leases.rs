@@ -1,5 +1,5 @@
-//! While a leader has a lease nobody leads a later term: followers elect none for so long, whatever
-//! becomes of them ("the leader's lease", Ongaro, section 6.4.1).
+//! While a lease is valid, no later term has a leader, even if followers fail ("the leader's
+//! lease", Ongaro, section 6.4.1).
 
 use super::{Result, Violation};
 use crate::host::Hosted;

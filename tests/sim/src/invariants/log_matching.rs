@@ -21,7 +21,7 @@ struct Known {
 #[derive(Default)]
 pub(super) struct LogMatching {
     known: BTreeMap<(LogIndex, Term), Known>,
-    /// Up to where a node's log was compared.
+    /// The last entry compared in each node's log.
     compared: BTreeMap<NodeId, LogId>,
 }
 
@@ -34,7 +34,7 @@ impl LogMatching {
         if compared == Some(last) {
             return Ok(());
         }
-        // From the last one compared on, if that stands there still.
+        // Resume from the last compared entry, if it is still in the log.
         let from = compared.filter(|id| id.index >= first && id.index <= last.index);
         let from = from.map_or(first, |id| id.index);
         let entries = read(look, from, last.index)?;
@@ -78,7 +78,7 @@ impl LogMatching {
         Ok(())
     }
 
-    /// What an entry holds, if it was ever seen.
+    /// Returns an entry's payload, if it was ever seen.
     pub(super) fn payload(&self, id: LogId) -> Option<&[u8]> {
         self.known.get(&(id.index, id.term)).map(|known| known.payload.as_slice())
     }

@@ -1,5 +1,5 @@
-//! What must hold at any moment of a run, and at its end; one file each. The first five are the
-//! properties of Figure 3.2 in Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014).
+//! Invariants checked during and after a run, one per file. They include safety properties from
+//! Figure 3.2 of Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014).
 
 mod acknowledged;
 mod durability;
@@ -30,12 +30,12 @@ use super::host::Hosted;
 use super::machine::Machine;
 use super::trace::Event;
 
-/// Something that must not be.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What does not hold.
+    /// The invariant's name.
     pub invariant: &'static str,
-    /// What was seen.
+    /// The evidence.
     pub what: String,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for Violation {
 
 type Result<T = ()> = std::result::Result<T, Violation>;
 
-/// A node's replica at a moment.
+/// An observation of one replica.
 struct Look<'a> {
     group: &'a Replica,
     id: NodeId,
@@ -57,10 +57,10 @@ struct Look<'a> {
     applied: LogId,
 }
 
-/// What was seen of a node the last time.
+/// A replica's last observed term, leadership, and last, purged and applied entries.
 type Seen = (u64, bool, Option<LogId>, Option<LogId>, LogId);
 
-/// All of them, for one shard.
+/// The invariant checkers of one shard.
 #[derive(Default)]
 pub struct Invariants {
     seen: BTreeMap<NodeId, Seen>,
@@ -69,17 +69,17 @@ pub struct Invariants {
     leader_completeness: LeaderCompleteness,
     state_machine_safety: StateMachineSafety,
     durability: Durability,
-    /// What clients were told.
+    /// The acknowledged writes.
     pub acknowledged: Acknowledged,
-    /// What they were told from.
+    /// The states that reads were served from.
     pub fresh_reads: FreshReads,
 }
 
 impl Invariants {
-    /// Judges what has changed about a node's replica, and says what that is.
+    /// Checks a replica if its state has changed, and returns a trace event for the change.
     ///
     /// # Errors
-    /// What does not hold.
+    /// The violated invariant.
     pub fn look(&mut self, replica: &Hosted) -> Result<Option<Event>> {
         let (id, group) = (replica.machine.id, &*replica.group);
         let log = group.log().shard(group.shard());
@@ -100,36 +100,36 @@ impl Invariants {
         Ok(Some(Event::Stands(id, group.shard(), term, leads, last, index.0)))
     }
 
-    /// Judges what is durable.
+    /// Checks durability.
     ///
     /// # Errors
-    /// What does not hold.
+    /// The violated invariant.
     pub fn look_at_disks(&mut self, shard: ShardId, machines: &[Arc<Machine>]) -> Result {
         self.durability.look(shard, machines)
     }
 
-    /// The node's replica starts anew.
+    /// Resets the observations of a restarted replica.
     pub fn forget(&mut self, id: NodeId) {
         self.seen.remove(&id);
         self.log_matching.forget(id);
         self.state_machine_safety.forget(id);
     }
 
-    /// Judges what clients were told, at the end.
+    /// Checks acknowledged writes and reads at the end of a run.
     ///
     /// # Errors
-    /// What does not hold.
+    /// The violated invariant.
     pub fn judge(&self) -> Result {
         let places = self.acknowledged.places(&self.state_machine_safety, &self.log_matching)?;
         self.fresh_reads.judge(&places)
     }
 
-    /// Terms in which somebody led.
+    /// Returns the number of terms that had a leader.
     pub fn terms_led(&self) -> usize {
         self.election_safety.terms()
     }
 
-    /// Entries that were applied.
+    /// Returns the number of applied entries.
     pub fn entries(&self) -> usize {
         self.state_machine_safety.entries()
     }

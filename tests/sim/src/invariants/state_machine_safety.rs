@@ -1,6 +1,6 @@
-//! State Machine Safety: "if a server has applied a log entry at a given index to its state machine,
-//! no other server will ever apply a different log entry for the same index" (Ongaro, section
-//! 3.6.3); and what they have come to is the same: equal state hashes at equal applied indexes.
+//! State Machine Safety: "if a server has applied a log entry at a given index to its state
+//! machine, no other server will ever apply a different log entry for the same index" (Ongaro,
+//! section 3.6.3). State hashes must also be equal at equal applied indexes.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use super::{Look, Result, Violation};
 
 const INVARIANT: &str = "state machine safety";
 
-/// What was applied, and what it came to.
+/// The applied entries and resulting states.
 #[derive(Default)]
 pub(super) struct StateMachineSafety {
-    /// Which entry stands at an index, for ever.
+    /// The term of the entry applied at each index.
     chosen: BTreeMap<LogIndex, Term>,
-    /// The state after an entry, and who was the first in it.
+    /// The state hash after each entry, and the first node to reach it.
     states: BTreeMap<LogIndex, (u64, NodeId)>,
-    /// What a node had applied when it was last looked at.
+    /// Each node's last observed applied index.
     applied: BTreeMap<NodeId, LogIndex>,
 }
 
@@ -38,7 +38,7 @@ impl StateMachineSafety {
         self.compare_states(look)
     }
 
-    /// The entries that it has applied since, as its log has them; what it has applied is the last.
+    /// Checks the entries that the node has applied since `before`.
     fn compare_entries(&mut self, look: &Look<'_>, before: Option<LogIndex>) -> Result {
         let upto = look.applied.index;
         if let Some(first) = look.log.first {
@@ -79,7 +79,7 @@ impl StateMachineSafety {
         Err(Violation { invariant: INVARIANT, what })
     }
 
-    /// Which entries were applied by anybody.
+    /// Returns the entries applied by any node.
     pub(super) fn chosen(&self) -> impl DoubleEndedIterator<Item = LogId> + '_ {
         self.chosen.iter().map(|(index, term)| LogId::new(*term, *index))
     }

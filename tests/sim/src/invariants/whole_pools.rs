@@ -1,5 +1,5 @@
-//! What a failure leaves of a pool is one epoch and nothing else: all that its root leads to is sound
-//! and counted right, is marked as in use, and nothing besides is. Its indexes agree with its keys.
+//! After a crash a pool holds exactly one epoch: every block reachable from the root is intact,
+//! correctly counted and marked as used, and no other is. Its indexes agree with its keys.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use cairn_store::persist::Mem;
 
 use super::{Result, Violation};
 
-/// Looks through the pool of a node that does not run.
+/// Checks the pool of a stopped node.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The corruption found.
 pub fn look(id: NodeId, pool: Arc<Mem>) -> Result {
     let violation =
         |what| Err(Violation { invariant: "what a failure leaves of a pool is whole", what });

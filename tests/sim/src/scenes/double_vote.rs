@@ -1,5 +1,5 @@
-//! Two candidates that do not see each other, and one voter: it fails right after it has made the one
-//! a leader, which nobody hears of, and then its vote counts in the same term once more.
+//! Two candidates are partitioned from each other. The third member elects one, crashes before
+//! hearing from it, and is asked to vote again in the same term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ pub(super) async fn stage(stage: &Stage) -> Option<()> {
     let (leader, others) = stage.cast()?;
     let (world, voter) = (&stage.world, &leader.machine);
     let [one, other, ..] = &others[..] else { return None };
-    // Whose log ends later gives no vote.
+    // Stop writes: a member with a longer log would refuse its vote.
     world.set_quiet(true);
     stage.pause_us(50_000, 50_000).await?;
     stage.cut(one, other);

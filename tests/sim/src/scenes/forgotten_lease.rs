@@ -1,5 +1,5 @@
-//! One member does not see the leader and campaigns, in vain for as long as the other follows. That one
-//! fails and is there again at once, while the leader's lease still stands.
+//! One member is cut off from the leader and campaigns, in vain while the other still follows. That
+//! follower then crashes and restarts while the leader's lease is valid.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::Stage;
 pub(super) async fn stage(stage: &Stage) -> Option<()> {
     let (leader, others) = stage.cast()?;
     let [campaigns, follows, ..] = &others[..] else { return None };
-    // Whose log ends later gives no vote: nobody writes what the one does not hear of.
+    // Stop writes: a member with a longer log would refuse its vote.
     stage.world.set_quiet(true);
     stage.pause_us(50_000, 50_000).await?;
     stage.cut(campaigns, &leader.machine);

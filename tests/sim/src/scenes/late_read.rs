@@ -1,5 +1,5 @@
-//! A leader stands still between its look at the lease and the read, for longer than the others
-//! bear with. Its clock may stand still too, as a virtual machine's does that its host stops.
+//! A leader pauses between its lease check and the read for longer than the election timeout. Its
+//! clock may freeze too, like that of a suspended virtual machine.
 
 use std::time::Duration;
 

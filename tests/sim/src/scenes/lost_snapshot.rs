@@ -1,5 +1,5 @@
-//! A member does not hear for so long that the others have purged what it lacks. A peer's pool comes,
-//! and it fails at some persist point of that, or when it has just taken the place of its own.
+//! A member is partitioned until the entries it lacks are purged. It then crashes at a persist
+//! point of the snapshot transfer, or just after installing the snapshot.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ pub(super) async fn stage(stage: &Stage) -> Option<()> {
     others[1..].iter().chain([&leader.machine]).for_each(|machine| stage.disconnect(away, machine));
     stage.pause_us(200_000, 800_000).await?;
     if away.survives_power_loss() && world.draw(2) == 0 {
-        // It commits nothing of its own until it hears again; what comes has some hundred.
+        // It makes no checkpoints while partitioned. The transfer has about a hundred persist
+        // points.
         let most = world.draw_with(|rng| *rng.pick(&[10, 40, 150]));
         away.set_pool_fuse(world.draw(most) as i64);
         world.count("failures in a write");
     }
     world.links.lock().heal();
     let has_come = || (away.installs() > installs || !away.is_up()).then_some(());
-    // Or the others have all that it lacks still.
+    // Times out if the member can still catch up from the log.
     stage.wait_for(Duration::from_millis(500), has_come).await?;
     stage.pause_us(0, 50_000).await?;
     stage.fail(away);

@@ -1,5 +1,4 @@
-//! What hardly ever happens by chance, staged: each scene brings the cluster again and again to where
-//! one promise counts.
+//! Scripted scenarios that random faults rarely produce. Each repeatedly tests one guarantee.
 
 mod double_vote;
 mod forgotten_lease;
@@ -14,25 +13,25 @@ use super::machine::{End, Machine};
 use super::member::Member;
 use super::world::{Trap, World};
 
-/// What is staged.
+/// A scripted scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scene {
-    /// A leader stands still when it is about to read, and another is elected meanwhile.
+    /// A leader pauses just before a read, and another is elected meanwhile.
     LateRead,
-    /// The same, and its clock does not show for how long.
+    /// The same, with its clock frozen during the pause.
     StoppedMachine,
-    /// A member that follows a leader fails, is there again at once, and another member campaigns.
+    /// A follower crashes and restarts immediately while another member campaigns.
     ForgottenLease,
     /// A voter fails right after it has given its vote, and the next candidate asks for it.
     DoubleVote,
-    /// A member that was away for long fails while it gets a peer's pool, or soon after.
+    /// A lagging member crashes during or just after a snapshot transfer.
     LostSnapshot,
-    /// A member fails in the midst of a commit, is there again at once, and fails again.
+    /// A member crashes during a checkpoint, restarts immediately, and crashes again.
     TornCommit,
 }
 
 impl Scene {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Scene; 6] = [
         Scene::LateRead,
         Scene::StoppedMachine,
@@ -43,10 +42,9 @@ impl Scene {
     ];
 }
 
-/// Between two looks at what a scene waits for.
 const LOOK_US: u64 = 200;
 
-/// Stages a scene again and again until a moment of the world.
+/// Repeats a scenario until world time `until`.
 pub async fn run(world: Arc<World>, scene: Scene, until: u64) {
     let stage = Stage { world, until };
     while stage.pause_us(50_000, 300_000).await.is_some() {
@@ -62,8 +60,8 @@ pub async fn run(world: Arc<World>, scene: Scene, until: u64) {
     }
 }
 
-/// What scenes are made of. Each of its steps gives None when the time is over, or what it waited for
-/// did not come: the scene is off then.
+/// Building blocks of scenarios. A step returns `None`, aborting the scenario, if the run is over
+/// or a wait times out.
 struct Stage {
     world: Arc<World>,
     until: u64,
@@ -74,7 +72,7 @@ impl Stage {
         self.world.now() >= self.until || self.world.is_over()
     }
 
-    /// All is as it was before the scene.
+    /// Resumes writes and heals the network.
     fn clear(&self) {
         if !self.is_over() {
             self.world.set_quiet(false);
@@ -82,13 +80,13 @@ impl Stage {
         }
     }
 
-    /// Lets some time pass.
+    /// Sleeps for a random time in the range.
     async fn pause_us(&self, least: u64, most: u64) -> Option<()> {
         self.world.sleep_us(least + self.world.draw(most - least + 1)).await;
         (!self.is_over()).then_some(())
     }
 
-    /// Waits until there is what `look` finds.
+    /// Polls `look` until it returns a value.
     async fn wait_for<T>(&self, longest: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
         let end = self.world.now() + longest.as_nanos() as u64;
         loop {
@@ -102,7 +100,7 @@ impl Stage {
         }
     }
 
-    /// The leader, and the others in some order, all of which run.
+    /// Returns the leader and the other machines in random rotation, if all are up.
     fn cast(&self) -> Option<(Arc<Member>, Vec<Arc<Machine>>)> {
         let leader = self.world.leader()?;
         let mut others = self.world.machines();
@@ -115,12 +113,12 @@ impl Stage {
         Some((leader, others))
     }
 
-    /// Nothing is heard between two any more.
+    /// Silently drops all messages between two machines.
     fn cut(&self, one: &Machine, other: &Machine) {
         self.close(one, other, false);
     }
 
-    /// The same, and who sends something learns of it: a pool on its way waits long for an answer.
+    /// Cuts a link with errors to senders, since a snapshot transfer would wait long for a reply.
     fn disconnect(&self, one: &Machine, other: &Machine) {
         self.close(one, other, true);
     }
@@ -133,13 +131,13 @@ impl Stage {
         links.close(other.id, one.id, refuses);
     }
 
-    /// Of what one sends to another only what is about votes arrives.
+    /// Lets only votes and pre-votes pass from `from` to `to`.
     fn mute(&self, from: &Machine, to: &Machine) {
         self.world.tell(format!("{} hears of {} only what is about votes", to.id, from.id));
         self.world.links.lock().mute(from.id, to.id);
     }
 
-    /// Takes a machine's power away, if it has any.
+    /// Crashes a machine if it is up.
     fn fail(&self, machine: &Machine) {
         if self.is_over() || !machine.is_up() {
             return;
@@ -150,7 +148,7 @@ impl Stage {
         self.world.count("failures");
     }
 
-    /// Starts a machine that has failed, unless somebody else has.
+    /// Restarts a machine if it is still down.
     fn start(&self, machine: &Arc<Machine>) {
         let is_there = self.world.machines().iter().any(|there| Arc::ptr_eq(there, machine));
         if is_there && !machine.is_up() && !self.is_over() {
@@ -158,7 +156,7 @@ impl Stage {
         }
     }
 
-    /// A scene has come to its end.
+    /// Counts a completed scenario.
     fn done(&self, what: &'static str) {
         self.world.count(what);
     }

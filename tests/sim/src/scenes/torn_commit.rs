@@ -1,5 +1,4 @@
-//! A member fails between the first and the last write of a commit, comes back, commits something
-//! else, and fails again.
+//! A member crashes mid-checkpoint, restarts, checkpoints different data, and crashes again.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ pub(super) async fn stage(stage: &Stage) -> Option<()> {
         return None;
     }
     if machine.survives_power_loss() {
-        // A commit of a write or two has some twenty.
+        // A checkpoint of one or two writes has about twenty persist points.
         let most = world.draw_with(|rng| *rng.pick(&[10, 40]));
         machine.set_pool_fuse(world.draw(most) as i64);
         world.count("failures in a write");

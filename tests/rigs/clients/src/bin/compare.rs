@@ -66,7 +66,7 @@ impl Library for cairn_client::Client {
 
 impl Library for MultiplexedConnection {
     async fn open(url: &str) -> Outcome<Self> {
-        // The others have no timer for each request either.
+        // The other libraries have no per-request timeout either.
         let config = redis::AsyncConnectionConfig::new().set_response_timeout(None);
         let tcp = redis::io::tcp::TcpSettings::default().set_nodelay(true);
         let server = url.parse::<redis::ConnectionInfo>()?.set_tcp_settings(tcp);
@@ -138,7 +138,7 @@ async fn work<L: Library>(url: &str, case: &'static Case) -> Outcome<()> {
     let bytes: Bytes = (0..case.value_bytes + PAGE_BYTES).map(|at| (at * 151) as u8).collect();
     let mut library = L::open(url).await?;
     library.write(&"compare:0".into(), &bytes.slice(PAGE_BYTES..)).await?;
-    // The speed of a copy depends on its alignment, so each turn has another.
+    // Copy speed depends on alignment, so vary it between turns.
     for (offset, _) in (0..PAGE_BYTES).step_by(16).cycle().zip(io::stdin().lines()) {
         let value = bytes.slice(offset..offset + case.value_bytes);
         let (began, cpu_before) = (Instant::now(), cpu_us());

@@ -147,7 +147,7 @@ impl Model {
     }
 }
 
-/// Counts a failure. The model is of no use after one.
+/// Counts a failure, which invalidates the model.
 fn complain(total: &AtomicU64, why: impl Display) -> Option<()> {
     if total.fetch_add(1, Relaxed) < COMPLAINTS_MAX {
         eprintln!("{why}");
@@ -214,7 +214,7 @@ async fn main() -> Outcome<()> {
     for client in 0..clients {
         let mut library = Library::connect(name, url).await?;
         let prefix = format!("{prefix}:{client}");
-        // The clients take turns with their long values.
+        // Stagger the clients' large values.
         let first_round = client * ROUNDS_PER_LONG_VALUE / clients;
         tasks.spawn(async move {
             for failures in 0u64.. {
