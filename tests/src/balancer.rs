@@ -1,4 +1,4 @@
-//! One address for several servers, as a load balancer or a Kubernetes service gives it.
+//! A TCP proxy that acts like a load balancer or a Kubernetes service.
 
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// How long a server may take to accept a connection before the next one is tried.
+/// Connect timeout per server, before the next is tried.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Passes each connection on to the first of its servers that accepts it, for as long as the process
-/// lives.
+/// Forwards each connection to the first server that accepts it. Runs until the process exits.
 #[derive(Debug)]
 pub struct Balancer {
     address: SocketAddr,
@@ -18,7 +17,7 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// One in front of these servers, on a free port.
+    /// Starts a balancer for `servers` on a free port.
     pub fn start(servers: Vec<SocketAddr>) -> Balancer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
@@ -33,12 +32,12 @@ impl Balancer {
         Balancer { address, servers }
     }
 
-    /// Where clients connect.
+    /// Returns the address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Other servers for the connections to come.
+    /// Replaces the servers for new connections.
     pub fn set_servers(&self, servers: Vec<SocketAddr>) {
         *self.servers.lock() = servers;
     }
@@ -48,7 +47,7 @@ impl Balancer {
 fn pass_on(client: &TcpStream, servers: &[SocketAddr]) {
     let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, PATIENCE).ok();
     let Some(server) = servers.iter().find_map(connect) else { return };
-    // A small request must not wait for the acknowledgement of the one before.
+    // Disable Nagle's algorithm, which would delay small requests.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     std::thread::scope(|scope| {
         scope.spawn(|| copy(client, &server));
@@ -73,7 +72,7 @@ mod tests {
         let serve = |name: &'static [u8]| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
             let address = listener.local_addr().expect("it is bound");
-            // One connection; then nobody listens there any more.
+            // Accept one connection, then stop listening.
             let served = std::thread::spawn(move || {
                 let (mut client, _) = listener.accept().expect("a connection");
                 drop(listener);

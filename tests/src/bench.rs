@@ -1,4 +1,4 @@
-//! What the benches share: loading, medians, tables, peers, comparisons ([`servers`]).
+//! Benchmark helpers: loading, medians, tables, peers and comparisons ([`servers`]).
 
 pub mod servers;
 
@@ -37,7 +37,7 @@ pub fn seconds(usual: f64) -> Duration {
     Duration::from_secs_f64(seconds)
 }
 
-/// Under what conditions a bench runs, in a line: the medium, the machine, what else it does.
+/// Describes the conditions of a run: storage, cores and load average.
 pub fn conditions(medium: Medium) -> String {
     let where_to = match medium {
         Medium::Memory => "/dev/shm".to_owned(),
@@ -61,7 +61,7 @@ pub fn key(number: u64) -> Vec<u8> {
     format!("key:{number:016}").into_bytes()
 }
 
-/// The value of a key in the given generation: bytes that no server can fold away.
+/// Returns a key's incompressible value in the given generation.
 pub fn value(number: u64, generation: u64) -> Vec<u8> {
     let mut rng = Rng::new(number ^ (generation << 48));
     let mut value: Vec<u8> =
@@ -92,7 +92,7 @@ pub fn load(
             push_request(&mut out, &[b"SET".as_slice(), &key(number), &value(number, generation)]);
         }
         stream.write_all(&out)?;
-        // One batch stays under way, so that the server has work while this side encodes.
+        // Keep one batch in flight, so that the server has work while this side encodes.
         expect_ok(&mut stream, waiting)?;
         waiting = size;
     }
@@ -159,7 +159,7 @@ impl Collection {
     pub const ALL: [Collection; 4] =
         [Collection::Hash, Collection::List, Collection::Set, Collection::SortedSet];
 
-    /// What the key is called.
+    /// Returns the key name.
     pub fn name(self) -> &'static str {
         match self {
             Collection::Hash => "hash",
@@ -212,11 +212,11 @@ impl Collection {
     }
 }
 
-/// Sends a request whose reply is a list of strings without line ends; how many there are. Keeps
-/// none of them.
+/// Sends a request whose reply is an array of single-line strings, and counts them without storing
+/// them.
 ///
 /// # Errors
-/// When the connection breaks or the reply is another one.
+/// When the connection breaks or the reply is not an array.
 pub fn count_strings(address: SocketAddr, request: &[String]) -> io::Result<u64> {
     let mut stream = TcpStream::connect(address)?;
     let mut out = Vec::new();
@@ -247,13 +247,13 @@ fn expect_ok(stream: &mut TcpStream, replies: u64) -> io::Result<()> {
     }
 }
 
-/// The middle one.
+/// Returns the median, or NaN if `values` is empty.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Rows with as many words as the heading, printed with their columns aligned.
+/// A table that is printed with aligned columns.
 #[derive(Debug)]
 pub struct Table {
     rows: Vec<Vec<String>>,

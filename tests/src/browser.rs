@@ -1,4 +1,4 @@
-//! Chromium without a window, for pages as people see them: spoken to over its debugging pipe.
+//! Headless Chromium, driven over its DevTools pipe.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{process, tools};
 
-/// How long something on a page may take to come true.
+/// Timeout for a condition on a page.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A browser with one page. It is killed when dropped.
@@ -21,15 +21,15 @@ pub struct Browser {
     from: BufReader<ChildStdout>,
     session: Option<String>,
     calls: u64,
-    /// What the page complained about: errors of its script, and what its policy forbade.
+    /// The page's script errors and content security policy violations.
     pub complaints: Vec<String>,
 }
 
 impl Browser {
-    /// Starts one that keeps its things in `dir`.
+    /// Starts a browser with its profile in `dir`.
     pub fn start(dir: &Path) -> Browser {
         let program = tools::program("chromium");
-        // It reads its third descriptor and writes its fourth.
+        // Chromium reads descriptor 3 and writes descriptor 4.
         let mut child = Command::new("sh")
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 0</dev/null 1>&2"])
             .arg(program)
@@ -55,10 +55,10 @@ impl Browser {
         browser
     }
 
-    /// Asks the browser for something of its debugging protocol.
+    /// Calls a DevTools protocol method.
     ///
     /// # Panics
-    /// When it refuses, or has ended.
+    /// If the call fails or the browser has exited.
     pub fn call(&mut self, method: &str, params: Value) -> Value {
         self.calls += 1;
         let mut asked = json!({ "id": self.calls, "method": method, "params": params });
@@ -88,7 +88,7 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": url }));
     }
 
-    /// Gives the window so many pixels of width, and the person their wish for dark or light.
+    /// Sets the viewport width in pixels and the preferred colour scheme.
     pub fn look(&mut self, width: u32, is_dark: bool) {
         let size =
             json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600 });
@@ -98,7 +98,7 @@ impl Browser {
         self.call("Emulation.setEmulatedMedia", json!({ "features": wish }));
     }
 
-    /// What an expression of the page's language comes to.
+    /// Evaluates a JavaScript expression.
     pub fn evaluate(&mut self, expression: &str) -> Value {
         let asked =
             json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
@@ -107,7 +107,7 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// Keeps a picture of the whole page.
+    /// Saves a screenshot of the whole page.
     pub fn shoot(&mut self, path: &Path) {
         let metrics = self.call("Page.getLayoutMetrics", json!({}));
         let mut clip = metrics["cssContentSize"].clone();
@@ -121,7 +121,7 @@ impl Browser {
     /// Waits until an expression is true.
     ///
     /// # Panics
-    /// When it does not become so.
+    /// On timeout.
     pub fn until(&mut self, expression: &str) {
         assert!(
             process::eventually(PATIENCE, || self.evaluate(expression) == true),

@@ -1,4 +1,4 @@
-//! A cluster of `cairn` processes on this machine, of one test's own.
+//! A test's private cluster of local `cairn` processes.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,15 +12,15 @@ use crate::ports::{self, PEERS_ABOVE};
 use crate::process;
 use crate::resp::{Conn, Reply};
 
-/// What the nodes of every test's cluster share.
+/// The cluster secret of all tests.
 pub const SECRET: &str = "6f1c1f0d4b5a4c3e9a7d2f6e8b1a0c9d6f1c1f0d4b5a4c3e9a7d2f6e8b1a0c9d";
-/// How long a cluster may take to agree on something.
+/// Timeout for elections, convergence and replies.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Several nodes, mostly three; some of them may be down.
 pub struct Cluster {
     options: Vec<NodeOptions>,
-    /// None: it is down.
+    /// The nodes; `None` for one that is down.
     pub nodes: Vec<Option<Node>>,
 }
 
@@ -30,7 +30,7 @@ impl Cluster {
         Cluster::plan_of(dir, 3)
     }
 
-    /// Started, of so many nodes over which the data lie in `shards` shards.
+    /// Starts `nodes` nodes, and waits until they have `shards` shards.
     pub fn spread(dir: &std::path::Path, shards: usize, nodes: u16, replicas: &str) -> Cluster {
         let mut cluster = Cluster::plan_of(dir, nodes);
         cluster.set("replicas", replicas);
@@ -40,7 +40,7 @@ impl Cluster {
         cluster
     }
 
-    /// The same of so many nodes.
+    /// Configures `count` nodes without starting them.
     pub fn plan_of(dir: &std::path::Path, count: u16) -> Cluster {
         let first = ports::claim(count);
         let peer = |port| port + PEERS_ABOVE;
@@ -65,7 +65,7 @@ impl Cluster {
         Cluster { options, nodes }
     }
 
-    /// One more node, which is down.
+    /// Adds a node without starting it.
     pub fn add(&mut self, options: NodeOptions) {
         self.options.push(options);
         self.nodes.push(None);
@@ -76,7 +76,7 @@ impl Cluster {
         Cluster::plan(dir).started()
     }
 
-    /// The same with all of them started at once.
+    /// Starts all nodes concurrently.
     pub fn started(self) -> Cluster {
         let mut cluster = self;
         cluster.up_all(0..cluster.options.len());
@@ -97,23 +97,23 @@ impl Cluster {
         });
     }
 
-    /// One more option for all nodes that are started from now on.
+    /// Sets an option for all later node starts.
     pub fn set(&mut self, name: &str, value: &str) {
         self.options =
             self.options.iter().map(|options| options.clone().set(name, value)).collect();
     }
 
-    /// One more option for one node.
+    /// Sets an option for one node.
     pub fn set_for(&mut self, at: usize, name: &str, value: &str) {
         self.options[at] = self.options[at].clone().set(name, value);
     }
 
-    /// Another build for one node, from its next start on.
+    /// Sets the binary for a node's later starts.
     pub fn program_for(&mut self, at: usize, program: &std::path::Path) {
         self.options[at] = self.options[at].clone().program(program);
     }
 
-    /// Removes what a node that is down has, as a new disk would.
+    /// Deletes a stopped node's data, as if its disk were replaced.
     pub fn wipe(&mut self, at: usize) {
         assert!(self.nodes[at].is_none(), "node {at} is up");
         std::fs::remove_dir_all(self.options[at].dir()).expect("its directory can be removed");
@@ -135,7 +135,7 @@ impl Cluster {
         self.nodes[at].take().expect("it is up").kill9();
     }
 
-    /// Asks a node to stop in order, and waits until it has.
+    /// Shuts a node down gracefully, and waits for it to exit.
     pub fn stop(&mut self, at: usize) {
         let (_, status) = self.nodes[at].take().expect("it is up").stop();
         assert!(status.success(), "node {at} ended with {status}");
@@ -146,12 +146,12 @@ impl Cluster {
         self.nodes[at].as_ref().expect("it is up")
     }
 
-    /// Where the nodes that are up listen for clients.
+    /// Returns the client addresses of the running nodes.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().flatten().map(Node::address).collect()
     }
 
-    /// The node that leads, once there is one.
+    /// Waits for a leader and returns its index.
     pub fn leader(&self) -> usize {
         let start = Instant::now();
         loop {
@@ -169,7 +169,7 @@ impl Cluster {
     pub fn assert_equal(mut self) {
         self.leader();
         for node in self.nodes.iter().flatten() {
-            // What expires between one stop and the next would differ.
+            // Keys that expire between two stops would make the replicas differ.
             let reply = node.connect().call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
             assert!(!reply.expect("the node answers").is_error());
         }
@@ -184,7 +184,7 @@ impl Cluster {
             assert!(start.elapsed() < PATIENCE, "the nodes do not come together: {applied:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
-        // Followers first: the leader would hand over, and the others note it with an entry.
+        // Followers first: a stopping leader transfers leadership, which appends an entry.
         let leader = self.leader();
         let order = (0..self.nodes.len()).filter(|at| *at != leader).chain([leader]);
         order.for_each(|at| self.stop(at));
@@ -193,13 +193,13 @@ impl Cluster {
     }
 }
 
-/// How the data lie over shards and nodes.
+/// Returns the placement of shards, from CAIRN.CLUSTER STATUS.
 pub fn layout(address: SocketAddr) -> Value {
     let text = call_ok(address, &["CAIRN.CLUSTER", "STATUS"]).text();
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// Waits until they lie over so many shards, and nothing of them is on its way.
+/// Waits until `count` shards own slots and no migration is running.
 pub fn await_spread(address: SocketAddr, count: usize, patience: Duration) {
     let start = Instant::now();
     loop {
@@ -214,10 +214,10 @@ pub fn await_spread(address: SocketAddr, count: usize, patience: Duration) {
     }
 }
 
-/// A connection on which nothing takes longer than `patience`.
+/// Opens a connection with `patience` as its timeout.
 ///
 /// # Errors
-/// Nobody listens there.
+/// If the connection fails.
 pub fn open(address: SocketAddr, patience: Duration) -> std::io::Result<Conn> {
     Conn::open_within(address, patience)
 }
@@ -263,7 +263,7 @@ fn is_disconnect(error: &std::io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
 }
 
-/// A connection that waits, once its node knows that.
+/// Sends a blocking command, and returns the connection once it is blocked.
 pub fn blocked(patience: Duration, address: SocketAddr, command: &[&str]) -> Conn {
     let mut conn = open(address, patience).expect("it listens");
     let id = conn.call(&["CLIENT", "ID"]).expect("answered").text();

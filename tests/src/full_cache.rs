@@ -16,13 +16,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 4;
 /// The usual length of values, each for some rounds.
 const SIZES: [u64; 6] = [3000, 200, 30_000, 800, 12_000, 60];
-/// A round writes this part of the limit, or else so many pipelines for each client.
+/// A round writes the memory limit divided by this, up to `PIPELINES_MAX` pipelines per client.
 const ROUND_PART: u64 = 3;
 const PIPELINES_MAX: u64 = 400;
 const SCRIPT: &str =
     "redis.call('HSET', KEYS[1], 'f', ARGV[1]) return redis.call('EXPIRE', KEYS[1], 600)";
 
-/// Such a cache, and how far its load has come.
+/// A full cache and the progress of its workload.
 pub struct FullCache {
     cluster: Cluster,
     nodes: usize,
@@ -34,13 +34,13 @@ pub struct FullCache {
     pub commands: AtomicU64,
     /// Nodes that were killed.
     pub kills: u64,
-    /// The longest pool at the end of a round.
+    /// The largest pool size at the end of any round.
     pub pool_bytes_max: u64,
     _scratch: Scratch,
 }
 
 impl FullCache {
-    /// One of a lone node, or of three.
+    /// Starts a standalone node, or three nodes with `is_cluster`.
     pub fn start(is_cluster: bool, limit_bytes: u64, seed: u64) -> FullCache {
         println!("seed {seed}: replay with CAIRN_SEED={seed}");
         let scratch = Scratch::new(Medium::Memory);
@@ -67,7 +67,7 @@ impl FullCache {
         }
     }
 
-    /// Writes a round. Of five rounds one has a snapshot, and of four one has a kill.
+    /// Runs a round. Every fifth takes a snapshot, and every fourth kills a node.
     pub fn round(&mut self) {
         self.rounds += 1;
         let size = SIZES[(self.rounds / 4) as usize % SIZES.len()];
@@ -119,7 +119,7 @@ impl FullCache {
         for node in (0..self.nodes).map(|at| self.cluster.node(at)) {
             let is_within = || {
                 call_ok(node.address(), &["SET", "alive", "1"]);
-                // Evacuation may borrow two extents.
+                // Compaction may borrow two extents.
                 node.number("pool_bytes") <= cairn_store::pool_bytes(self.limit_bytes) + (4 << 20)
             };
             let info = || call_ok(node.address(), &["INFO", "cairn"]).text();
@@ -127,7 +127,7 @@ impl FullCache {
         }
     }
 
-    /// Ends it: the cache is full, and its replicas are equal.
+    /// Asserts that the cache is still full and its replicas are equal.
     pub fn end(self) {
         let used_bytes = self.cluster.node(0).number("used_memory");
         assert!(used_bytes > self.limit_bytes / 2, "only {used_bytes} bytes are left");

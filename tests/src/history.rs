@@ -1,32 +1,31 @@
-//! What clients did and saw, in the words of a judge that knows nothing of Cairn.
+//! Histories of client operations, in a form independent of Cairn.
 
 use std::fmt;
 
-/// A value that clients write. No two writes of a history write the same one, so that whoever reads
-/// it tells which write it saw.
+/// A written value. Values are unique within a history, so a read identifies the write it saw.
 pub type Value = u64;
 
-/// What a key holds; None: there is no such key, as at the start.
+/// A key's value; `None` if the key does not exist, as at the start.
 pub type State = Option<Value>;
 
 /// One operation on one key.
 ///
-/// It takes effect at one moment between the two times, which are of any unit that all operations
-/// of a history share. Two operations of which one ends when the other begins count as concurrent.
+/// It takes effect atomically between the two times, whose unit is arbitrary but shared by the
+/// whole history. If one operation ends exactly when another begins, they count as concurrent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who did it.
+    /// The client that issued it.
     pub client: u64,
     /// The key.
     pub key: u64,
     /// When it was sent, or just before.
     pub invoked: u64,
-    /// When its answer was there. None: none came, or one that leaves it open whether it was
-    /// executed: it may take effect at any time from `invoked` on, or never.
+    /// When the reply arrived. `None` if the outcome is unknown: it may take effect at any time
+    /// after `invoked`, or never.
     pub returned: Option<u64>,
-    /// What the key held when it took effect, as far as that is known.
+    /// The key's state when it took effect, if known.
     pub saw: Option<State>,
-    /// What it left there; None: what was there.
+    /// The value written, if any.
     pub wrote: Option<Value>,
 }
 
@@ -43,8 +42,8 @@ impl Operation {
         Operation { client, key, invoked, returned, saw: Some(saw), wrote: None }
     }
 
-    /// A write that was told, or had demanded, what it replaced: SET with GET, GETSET, a
-    /// compare-and-set that succeeded.
+    /// A write whose previous value is known: SET with GET, GETSET, or a successful
+    /// compare-and-set.
     pub fn swap(
         client: u64,
         key: u64,
@@ -56,14 +55,14 @@ impl Operation {
         Operation { client, key, invoked, returned, saw: Some(saw), wrote: Some(value) }
     }
 
-    /// The same without an answer. A compare-and-set keeps what it demands in `saw`; what any other
-    /// operation would have seen is forgotten by whoever calls this.
+    /// Marks the outcome as unknown. A compare-and-set keeps its expected value in `saw`; for other
+    /// operations the caller must clear `saw`.
     pub fn unanswered(self) -> Operation {
         Operation { returned: None, ..self }
     }
 }
 
-/// Without the times, which mean something beside others only.
+/// Omits the times, which are only meaningful relative to other operations.
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = |state: State| state.map_or_else(|| "nothing".into(), |v| v.to_string());

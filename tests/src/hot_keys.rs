@@ -1,4 +1,4 @@
-//! A cache's ordinary day: some keys are read again and again, while many come that nobody reads.
+//! A typical cache workload: hot keys are read repeatedly, while many new keys are never read.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -12,9 +12,9 @@ const READ_KEYS: u64 = 500;
 /// How many keys of each kind a round has.
 #[derive(Clone, Copy, Debug)]
 pub struct HotKeys {
-    /// Those that each round reads.
+    /// Keys read in each round.
     pub hot: u64,
-    /// Those that it writes afterwards.
+    /// New keys written after the reads.
     pub new: u64,
 }
 

@@ -1,18 +1,17 @@
-//! What a browser, Prometheus or a probe says to a node's HTTP port, as plain bytes.
+//! A minimal client for a node's HTTP port.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The code, such as 200.
     pub status: u16,
-    /// All before the body.
+    /// The status line and headers.
     pub head: String,
     /// The body.
     pub body: String,
@@ -27,10 +26,10 @@ impl Answer {
     }
 }
 
-/// Asks for a path as curl does, with further headers, a line each.
+/// Sends a GET request with extra header lines.
 ///
 /// # Errors
-/// There is no answer.
+/// If there is no response.
 pub fn get(at: SocketAddr, path: &str, headers: &[&str]) -> io::Result<Answer> {
     let named = headers.iter().any(|line| line.to_ascii_lowercase().starts_with("host:"));
     let host = if named { String::new() } else { format!("Host: {at}\r\n") };
@@ -38,16 +37,16 @@ pub fn get(at: SocketAddr, path: &str, headers: &[&str]) -> io::Result<Answer> {
     ask(at, &format!("GET {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n"))
 }
 
-/// Sends a request of any shape.
+/// Sends a raw request.
 ///
 /// # Errors
-/// There is no answer.
+/// If there is no response.
 pub fn ask(at: SocketAddr, request: &str) -> io::Result<Answer> {
     let mut stream = TcpStream::connect_timeout(&at, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();
-    // One that was refused half-way may be closed before all of it is taken.
+    // The server may reset a rejected request's connection after responding.
     let read = stream.read_to_end(&mut answer);
     let answer = String::from_utf8_lossy(&answer).into_owned();
     let (head, body) = match answer.split_once("\r\n\r\n") {

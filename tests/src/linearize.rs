@@ -1,11 +1,11 @@
-//! Is a history linearizable? Is there one order of its operations, each at a moment between its
-//! invocation and its answer, in which every read sees the last write before it?
+//! A linearizability checker. It looks for a total order of operations, each placed between its
+//! invocation and its reply, in which every read sees the latest write.
 //!
-//! Keys are independent of each other, so each is judged by itself: by the search of Wing and Gong
-//! with Lowe's memory of what was tried ("Testing for linearizability", 2016). That values are
-//! unique makes it fast: who saw a value names its write, so a write of which the client heard
-//! nothing either took effect before somebody saw it or need never have, and a value that is yet to
-//! be seen cannot be overwritten. [`shrink`] cuts what is wrong down to what people can read.
+//! Keys are independent, so each is checked separately, by Wing and Gong's search with Lowe's
+//! memoization ("Testing for linearizability", 2016). Unique values make this fast: a read
+//! identifies its write, so an unanswered write either took effect before it was read or can be
+//! dropped, and a value that is yet to be read cannot be overwritten. [`shrink`] minimizes a
+//! failing history.
 
 mod search;
 pub mod shrink;
@@ -17,24 +17,24 @@ use std::fmt;
 
 use crate::history::{Operation, State, Value};
 
-/// A history that no order explains.
+/// A non-linearizable history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The key.
     pub key: u64,
     /// How many operations the history has on it.
     pub operations: usize,
-    /// The fewest of them found that no order explains either, by time of invocation.
+    /// The smallest non-linearizable subset found, sorted by invocation time.
     pub least: Vec<Operation>,
 }
 
-/// Judges a history of operations on any number of keys.
+/// Checks a history of operations on any number of keys.
 ///
 /// # Errors
-/// The first key whose operations no order explains.
+/// The first key that is not linearizable.
 ///
 /// # Panics
-/// When two operations write the same value to one key: nobody could tell them apart.
+/// If two operations write the same value to one key.
 pub fn check(history: &[Operation]) -> Result<(), Violation> {
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
@@ -49,7 +49,7 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Whether some order explains these operations, all of one key.
+/// Whether the operations on one key are linearizable.
 fn is_linearizable(operations: &[Operation]) -> bool {
     settle(operations).is_some_and(|settled| search::order_exists(&settled))
 }
@@ -63,9 +63,9 @@ struct Settled {
     wrote: Option<Value>,
 }
 
-/// Leaves out what need not have happened, and bounds what has: a write without an answer took
-/// effect before the answer of whoever saw its value, and if nobody did, the history is explained
-/// without it whenever it is with it. None: a value was seen that nobody wrote.
+/// Resolves unanswered writes. One whose value was read took effect before that read returned; any
+/// other is dropped, which cannot introduce a violation. Returns `None` if a value was read but
+/// never written.
 fn settle(operations: &[Operation]) -> Option<Vec<Settled>> {
     let mut writers = HashMap::new();
     for (at, operation) in operations.iter().enumerate() {
@@ -95,7 +95,7 @@ fn settle(operations: &[Operation]) -> Option<Vec<Settled>> {
     Some(settled.collect())
 }
 
-/// How many columns the picture of a violation takes for time.
+/// Width of a violation's timeline.
 const COLUMNS: u64 = 40;
 
 impl fmt::Display for Violation {

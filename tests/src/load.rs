@@ -1,5 +1,5 @@
-//! The load: so many connections, each with so many requests on their way at once, for a time. The
-//! same generator drives everybody, on one thread, so that what it costs is the same for all.
+//! A closed-loop load generator. It drives every server from one thread, so that its overhead is
+//! the same for all.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -19,12 +19,12 @@ use crate::process;
 use crate::resp::push_request;
 use crate::rng::Rng;
 
-/// Load that is not measured, before what is.
+/// Unmeasured load before each measurement.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// How often it looks whether it is to end.
+/// Interval between checks of the stop flag.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What each connection does.
+/// The command that each connection sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Sets random keys.
@@ -33,35 +33,35 @@ pub enum Command {
     Get,
 }
 
-/// How much of it.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// What each connection does.
+    /// The command to send.
     pub command: Command,
-    /// So many at once.
+    /// Number of concurrent connections.
     pub connections: u64,
     /// Requests that a connection sends before it waits for all their replies.
     pub pipeline: u64,
     /// Keys `0..keys` are drawn from.
     pub keys: u64,
-    /// For so long, after the warm-up.
+    /// Duration after the warm-up.
     pub seconds: f64,
-    /// Of the keys that are drawn.
+    /// Seed for the choice of keys.
     pub seed: u64,
 }
 
-/// What a run gave.
+/// The result of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// Operations.
+    /// Operations per second.
     pub per_second: f64,
-    /// Of a batch of as many requests as the pipeline is long.
+    /// Median latency of a whole pipeline.
     pub p50_us: f64,
-    /// The same.
+    /// p99 latency of a whole pipeline.
     pub p99_us: f64,
-    /// The same.
+    /// Maximum latency of a whole pipeline.
     pub max_us: f64,
-    /// Processor time of all the servers' processes, for one operation.
+    /// CPU time of all server processes per operation.
     pub cpu_us: f64,
 }
 
@@ -71,14 +71,14 @@ pub trait Client {
     fn batch<'a>(&'a mut self, rng: &'a mut Rng) -> BatchFuture<'a>;
 }
 
-/// What [`Client::batch`] does.
+/// The future returned by [`Client::batch`].
 pub type BatchFuture<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + 'a>>;
 /// Opens a connection.
 pub type Open = fn(SocketAddr, Shape) -> OpenFuture;
-/// What [`Open`] does.
+/// The future returned by [`Open`].
 pub type OpenFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Client>>>>>;
 
-/// What all connections write into: how long each batch took that was answered while it counts.
+/// The batch latencies of all connections during the measurement.
 #[derive(Default)]
 struct Count {
     counts: bool,
@@ -86,10 +86,10 @@ struct Count {
     batches: Vec<Duration>,
 }
 
-/// Loads the server at `address`; `pids` are all processes whose time it takes.
+/// Loads the server at `address`, and measures the CPU time of `pids`.
 ///
 /// # Panics
-/// When a connection breaks or a reply is wrong: what follows would measure something else.
+/// When a connection breaks or a reply is wrong, which would invalidate the measurement.
 pub fn run(
     address: SocketAddr,
     pids: &[u32],
@@ -99,7 +99,7 @@ pub fn run(
     run_until(address, pids, open, shape, &AtomicBool::new(false))
 }
 
-/// The same, ended before its time when `enough` is set.
+/// Like [`run`], but stops early when `enough` is set.
 ///
 /// # Panics
 /// As [`run`].
@@ -171,40 +171,40 @@ fn sample(mut batches: Vec<Duration>, took: Duration, cpu: f64, pipeline: u64) -
     }
 }
 
-/// As redis-benchmark names its keys.
+/// Returns a key name in redis-benchmark's format.
 pub fn key(number: u64) -> Vec<u8> {
     format!("key:{number:012}").into_bytes()
 }
 
-/// A client of whoever speaks RESP.
+/// A RESP client.
 struct Resp {
     stream: TcpStream,
     shape: Shape,
     /// Ends each batch with `WAIT 1 0`.
     waits: bool,
-    /// The numbers of its keys, if not all are its server's.
+    /// The key numbers to use, if the server owns only some.
     among: Option<Rc<[u64]>>,
     out: Vec<u8>,
     input: Vec<u8>,
     value: Vec<u8>,
 }
 
-/// To Cairn, and to a Redis that acknowledges by itself.
+/// Opens a plain connection to Cairn or Redis.
 pub fn resp(address: SocketAddr, shape: Shape) -> OpenFuture {
     Box::pin(Resp::open(address, shape, &[], false, None))
 }
 
-/// To a follower that is to answer reads by itself, as old as it may be.
+/// Opens a READONLY connection for stale reads at a follower.
 pub fn stale_resp(address: SocketAddr, shape: Shape) -> OpenFuture {
     Box::pin(Resp::open(address, shape, b"READONLY", false, None))
 }
 
-/// To a Redis, waiting behind each batch until one replica has it.
+/// Opens a Redis connection that waits for one replica after each batch.
 pub fn waiting_resp(address: SocketAddr, shape: Shape) -> OpenFuture {
     Box::pin(Resp::open(address, shape, &[], true, None))
 }
 
-/// To a server that has the keys with these numbers.
+/// Opens a connection that uses only the given key numbers.
 pub fn resp_among(address: SocketAddr, shape: Shape, keys: Rc<[u64]>) -> OpenFuture {
     Box::pin(Resp::open(address, shape, &[], false, Some(keys)))
 }
@@ -267,8 +267,8 @@ impl Resp {
         wrong.map_or(Ok(()), |reply| Err(io::Error::other(reply.escape_ascii().to_string())))
     }
 
-    /// Fills the input. An error in the place of the first reply may be shorter than what is waited
-    /// for.
+    /// Fills the input buffer. Fails early if the first reply is an error, which may be shorter
+    /// than expected.
     async fn read_all(&mut self) -> io::Result<()> {
         let mut filled = 0;
         while filled < self.input.len() {

@@ -42,7 +42,7 @@ impl Local {
         (String::from_utf8_lossy(&bytes[..len]).trim_end().to_owned(), file)
     }
 
-    /// The value at a key, and the number of its file.
+    /// Maps a key. Returns its value and the file's inode number.
     pub fn map(&mut self, key: &str) -> (String, u64) {
         let ((reply, file), mut text) = (self.call(&["CAIRN.MAP", key]), String::new());
         let mut file = file.unwrap_or_else(|| panic!("no descriptor came with {reply}"));

@@ -1,5 +1,5 @@
-//! Writers whose data tell of one moment: what every key holds follows from how many transactions each
-//! writer had made, or how many writes where the keys lie in several shards.
+//! Writers for checking point-in-time consistency. Every key's value follows from the number of
+//! transactions each writer has made, or of single writes if the data is sharded.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -11,7 +11,6 @@ use std::time::Duration;
 use crate::cluster::open;
 use crate::resp::Conn;
 
-/// How long one answer may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Keys that each writer fills in turn.
 const KEYS: u64 = 400;
@@ -19,13 +18,13 @@ const KEYS: u64 = 400;
 /// Clients that write without a pause, one transaction after the other.
 pub struct Writers {
     stop: Arc<AtomicBool>,
-    /// Transactions that were acknowledged, for each.
+    /// Acknowledged transactions per writer.
     acknowledged: Vec<Arc<AtomicU64>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// The `n`th write of a writer, of one key: the next one, most likely in another shard, comes once this one is
-/// acknowledged.
+/// Makes a writer's `n`th single-key write. The next, probably to another shard, is sent after this
+/// one is acknowledged.
 fn write_one(conn: &mut Conn, writer: usize, n: u64) -> std::io::Result<()> {
     let reply = conn.call(&["SET", &format!("w{writer}:{}", n % KEYS), &value(n)])?;
     assert_eq!(reply.text(), "OK");
@@ -36,7 +35,7 @@ fn value(n: u64) -> String {
     format!("{n}:{}", "v".repeat(500))
 }
 
-/// The `n`th transaction of a writer: its own counter, one key, and what all of them count together.
+/// Runs a writer's `n`th transaction, which updates its counter, one key and the shared counter.
 fn write(conn: &mut Conn, writer: usize, n: u64) -> std::io::Result<()> {
     let (key, value, n) = (format!("w{writer}:{}", n % KEYS), value(n), n.to_string());
     conn.queue(&["MULTI"]);
@@ -51,12 +50,12 @@ fn write(conn: &mut Conn, writer: usize, n: u64) -> std::io::Result<()> {
 }
 
 impl Writers {
-    /// One for each of these addresses.
+    /// Starts one writer per address.
     pub fn start(addresses: &[SocketAddr]) -> Writers {
         Writers::start_with(addresses, write)
     }
 
-    /// The same where the data are spread over several shards, which no transaction reaches together.
+    /// Starts writers that use single writes, since transactions cannot span shards.
     pub fn start_over_shards(addresses: &[SocketAddr]) -> Writers {
         Writers::start_with(addresses, write_one)
     }
@@ -84,12 +83,12 @@ impl Writers {
         Writers { stop, acknowledged, threads }
     }
 
-    /// How many transactions of each have been acknowledged.
+    /// Returns each writer's number of acknowledged transactions.
     pub fn acknowledged(&self) -> Vec<u64> {
         self.acknowledged.iter().map(|done| done.load(Ordering::SeqCst)).collect()
     }
 
-    /// Ends them; how many transactions each has made.
+    /// Stops the writers, and returns each one's number of transactions.
     pub fn stop(self) -> Vec<u64> {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.into_iter().for_each(|thread| thread.join().expect("no writer fails"));
@@ -97,8 +96,8 @@ impl Writers {
     }
 }
 
-/// Every key at `address` must be as it was at one moment, between the one at which the writers had
-/// made `least` transactions and that at which they had made `most`.
+/// Asserts that the keys at `address` reflect a single point in time, with each writer's
+/// transaction count between `least` and `most`.
 pub fn assert_one_moment(address: SocketAddr, least: &[u64], most: &[u64]) {
     let mut conn = open(address, PATIENCE).expect("the node accepts connections");
     let mut all = 0;
@@ -126,7 +125,7 @@ fn get(conn: &mut Conn, key: &str) -> Option<u64> {
     reply.text().split(':').next().filter(|_| !reply.is_null())?.parse().ok()
 }
 
-/// A writer has come so far, and its keys hold what it had written by then.
+/// Asserts that `count` is in range, and that the writer's keys match it.
 fn assert_written(conn: &mut Conn, writer: usize, count: u64, within: RangeInclusive<u64>) {
     assert!(within.contains(&count), "{count} is not within {within:?}");
     for key in 0..KEYS {

@@ -1,4 +1,4 @@
-//! File systems of a test's own: in memory, or in files mounted through loop devices. Only root can.
+//! Private file systems for tests, in memory or on loop devices. Requires root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,25 +11,26 @@ use crate::scratch::Scratch;
 #[derive(Debug)]
 pub struct Mounted {
     at: PathBuf,
-    /// Where the mount point and the file lie, when they are this value's own.
+    /// The directory of the mount point and image, if owned.
     _scratch: Option<Scratch>,
 }
 
 impl Mounted {
-    /// A tmpfs of `mib` MiB, in a directory of `scratch`.
+    /// Mounts a tmpfs of `mib` MiB in `scratch`.
     ///
     /// # Errors
-    /// What `mount` said.
+    /// If `mount` fails.
     pub fn tmpfs(scratch: Scratch, mib: u64) -> Result<Mounted, String> {
         let at = scratch.path().join("mounted");
         mount(&["-t", "tmpfs", "-o", &format!("size={mib}m"), "cairn"], &at)?;
         Ok(Mounted { at, _scratch: Some(scratch) })
     }
 
-    /// A new file system of `kind`, `ext4` or `xfs`, in a sparse file of `mib` MiB in `scratch`.
+    /// Creates and mounts an `ext4` or `xfs` file system in a sparse file of `mib` MiB in
+    /// `scratch`.
     ///
     /// # Errors
-    /// What `mkfs` or `mount` said.
+    /// If `mkfs` or `mount` fails.
     pub fn made(scratch: Scratch, kind: &str, mib: u64) -> Result<Mounted, String> {
         let file = scratch.path().join("image");
         make(kind, mib, &file)?;
@@ -38,19 +39,19 @@ impl Mounted {
         Ok(Mounted { at, _scratch: Some(scratch) })
     }
 
-    /// The file system in `file`, at `at`, which is made when it is missing.
+    /// Mounts the image `file` at `at`, creating the mount point if needed.
     ///
     /// # Errors
-    /// What `mount` said.
+    /// If `mount` fails.
     pub fn file(file: &Path, at: &Path) -> Result<Mounted, String> {
         mount(&["-o", "loop", &file.display().to_string()], at)?;
         Ok(Mounted { at: at.to_owned(), _scratch: None })
     }
 
-    /// An overlayfs whose layers lie in `scratch`.
+    /// Mounts an overlayfs with its layers in `scratch`.
     ///
     /// # Errors
-    /// What `mount` said.
+    /// If `mount` fails.
     pub fn overlay(scratch: Scratch) -> Result<Mounted, String> {
         let mut layers = Vec::new();
         for layer in ["lowerdir", "upperdir", "workdir"] {
@@ -63,10 +64,10 @@ impl Mounted {
         Ok(Mounted { at, _scratch: Some(scratch) })
     }
 
-    /// Has every write to it wait in the kernel, until the result is dropped.
+    /// Blocks all writes in the kernel until the result is dropped.
     ///
     /// # Errors
-    /// What `fsfreeze` said.
+    /// If `fsfreeze` fails.
     pub fn freeze(&self) -> Result<Frozen<'_>, String> {
         run("fsfreeze", &["--freeze"], &self.at).map(|()| Frozen(self))
     }
@@ -87,7 +88,7 @@ impl Drop for Mounted {
     }
 }
 
-/// A file system that takes no writes for now.
+/// Keeps a file system frozen until dropped.
 #[derive(Debug)]
 pub struct Frozen<'m>(&'m Mounted);
 
@@ -99,10 +100,10 @@ impl Drop for Frozen<'_> {
     }
 }
 
-/// Makes a file system of `kind` in the sparse file `file` of `mib` MiB.
+/// Creates a file system of `kind` in the sparse file `file` of `mib` MiB.
 ///
 /// # Errors
-/// What `mkfs` said.
+/// If `mkfs` fails.
 pub fn make(kind: &str, mib: u64, file: &Path) -> Result<(), String> {
     let made = std::fs::File::create(file).and_then(|file| file.set_len(mib << 20));
     made.map_err(|e| format!("{}: {e}", file.display()))?;
@@ -118,7 +119,7 @@ fn mount(args: &[&str], at: &Path) -> Result<(), String> {
 /// Runs a program with a path as its last argument.
 ///
 /// # Errors
-/// What it said when it failed, or why it could not be run.
+/// The program's standard error, or the spawn error.
 pub fn run(program: &str, args: &[&str], last: &Path) -> Result<(), String> {
     let output = Command::new(program).args(args).arg(last).output();
     let output = output.map_err(|e| format!("{program}: {e}"))?;

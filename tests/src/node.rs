@@ -1,4 +1,4 @@
-//! A `cairn` process of one test's own.
+//! A test's private `cairn` process.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read};
@@ -14,11 +14,11 @@ use crate::process;
 use crate::resp::Conn;
 use crate::scratch::{Medium, Scratch};
 
-/// How long a start, a stop or a refusal may take before the test gives up on it.
+/// Timeout for a node to start, stop or refuse to start.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The binary under test: `CAIRN_BIN`, or the one of this workspace, built once a process with the
-/// profile of the tests (Cargo tells a test only of binaries in its own package).
+/// Returns the binary under test: `CAIRN_BIN`, or this workspace's, built once per process with the
+/// tests' profile. Cargo only exposes binaries of the test's own package.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("CAIRN_BIN") {
@@ -27,7 +27,7 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// Whether `cairn health` with these flags finds a node at `address` well.
+/// Whether `cairn health` with these flags succeeds for `address`.
 pub fn is_well(address: SocketAddr, flags: &[&str]) -> bool {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let asked = Command::new(binary())
@@ -37,7 +37,7 @@ pub fn is_well(address: SocketAddr, flags: &[&str]) -> bool {
     asked.expect("cairn health runs").status.success()
 }
 
-/// A node with the usual options, and its directory in memory, which must outlive it.
+/// Starts a default standalone node. Its in-memory directory must outlive it.
 pub fn lone_node() -> (Scratch, Node) {
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).start();
@@ -49,8 +49,8 @@ fn build() -> PathBuf {
     let own = std::env::current_exe().expect("this program has a path");
     let profile_dir = own.parent().and_then(Path::parent).expect("cargo runs it from deps");
     let target_dir = profile_dir.parent().expect("cargo's target directory");
-    // Asked for as the README does: with other words Cargo would choose other features of what it
-    // depends on, and compile all of it again, for minutes. These two tests have the binaries built.
+    // Use the README's commands: others would select different dependency features and rebuild for
+    // minutes. These two test targets cause the binaries to be built.
     let profile = profile_dir.file_name().and_then(|name| name.to_str()).expect("a profile's name");
     let command: &[&str] = match profile {
         "debug" => &["test", "--no-run", "--test=serve", "--test=cli"],
@@ -58,8 +58,8 @@ fn build() -> PathBuf {
         _ => &["build", "--bins", "--profile", profile],
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // What Cargo has told this program of its own package would have it compile libraries of C anew, and all
-    // that stands on them.
+    // Inheriting this package's Cargo variables would rebuild the C libraries and all their
+    // dependents.
     let is_of_this_package = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
@@ -90,10 +90,10 @@ pub struct NodeOptions {
     around: Box<Around>,
 }
 
-/// What a node runs in, when that is not simply this machine.
+/// A node's execution environment.
 #[derive(Clone, Debug, Default)]
 struct Around {
-    /// What stands before the binary in the command line, such as `ip netns exec NAME`.
+    /// Command prefix, such as `ip netns exec NAME`.
     within: Vec<String>,
     env: Vec<(String, String)>,
     reached_at: Option<SocketAddr>,
@@ -113,25 +113,25 @@ impl NodeOptions {
         }
     }
 
-    /// Where its data lies.
+    /// Returns the data directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The same node with another directory.
+    /// Sets the data directory.
     pub fn in_dir(mut self, dir: &Path) -> NodeOptions {
         self.dir = dir.to_owned();
         self
     }
 
-    /// One more option with its value; a later one of the same name replaces the earlier.
+    /// Sets an option, replacing any earlier value.
     pub fn set(self, name: &str, value: &str) -> NodeOptions {
         let mut options = self.without(name);
         options.args.extend([format!("--{name}"), value.to_owned()]);
         options
     }
 
-    /// The same without an option and its value.
+    /// Removes an option.
     pub fn without(mut self, name: &str) -> NodeOptions {
         let flag = format!("--{name}");
         if let Some(at) = self.args.iter().position(|arg| *arg == flag) {
@@ -158,19 +158,19 @@ impl NodeOptions {
         self
     }
 
-    /// Runs behind another program that replaces itself by what it is given.
+    /// Runs under a wrapper command, which must exec its arguments.
     pub fn within(mut self, words: &[&str]) -> NodeOptions {
         self.around.within = words.iter().map(|word| (*word).to_owned()).collect();
         self
     }
 
-    /// With a variable in its environment.
+    /// Sets an environment variable.
     pub fn env(mut self, name: &str, value: &str) -> NodeOptions {
         self.around.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Clients reach it there, whatever its ready line says.
+    /// Overrides the client address in the ready line.
     pub fn reached_at(mut self, address: SocketAddr) -> NodeOptions {
         self.around.reached_at = Some(address);
         self
@@ -185,7 +185,7 @@ impl NodeOptions {
         if let Some(uid) = self.user {
             command.uid(uid).gid(uid);
         }
-        // Options of whoever runs the tests are not for the nodes under test.
+        // Do not inherit options from the user's environment.
         for (name, _) in std::env::vars_os() {
             if ["CAIRN_", "REDIS_", "VALKEY_"]
                 .iter()
@@ -194,7 +194,7 @@ impl NodeOptions {
                 command.env_remove(name);
             }
         }
-        // Tests have their ports by number, and these would lie among those of others.
+        // These default ports would collide with other tests' ports.
         command.env("CAIRN_HTTP_PORT", "no").env("CAIRN_DIRECT_PORT", "no");
         command.envs(self.around.env.iter().map(|(name, value)| (name, value)));
         command
@@ -211,10 +211,10 @@ impl NodeOptions {
         }
     }
 
-    /// Starts it and waits for its ready line or its end.
+    /// Starts the node, and waits for its ready line or exit.
     ///
     /// # Errors
-    /// What it said when it refused.
+    /// Its status and log if it refuses to start.
     pub fn try_start(&self) -> Result<Node, Refusal> {
         let mut child = self.command().spawn().expect("the cairn binary can be run");
         let log = NodeLog::collect(child.stderr.take().expect("stderr is piped"), &self.expected);
@@ -276,7 +276,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Where clients reach it.
+    /// Returns the client address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -286,16 +286,16 @@ impl Node {
         &self.ready
     }
 
-    /// Where its console is.
+    /// Returns the console's address.
     ///
     /// # Panics
-    /// It has none: `http-port` says where, which is nowhere in tests unless it is set.
+    /// If `http-port` is not set; tests disable it by default.
     pub fn console(&self) -> SocketAddr {
         let at = self.ready.split_once("http://").map(|(_, rest)| rest.trim_end_matches('/'));
         at.and_then(|at| at.parse().ok()).unwrap_or_else(|| panic!("no console: {}", self.ready))
     }
 
-    /// The process.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -305,17 +305,18 @@ impl Node {
         &self.options.dir
     }
 
-    /// What it logged so far.
+    /// Returns the log so far.
     pub fn log(&self) -> String {
         self.log.text()
     }
 
-    /// Whether its log comes to say `text`: lines are written by a thread of their own, in its own time.
+    /// Waits for `text` to appear in the log, which is written asynchronously. Returns false on
+    /// timeout.
     pub fn comes_to_log(&self, text: &str) -> bool {
         process::eventually(Duration::from_secs(10), || self.log().contains(text))
     }
 
-    /// A connection.
+    /// Opens a connection.
     pub fn connect(&self) -> Conn {
         Conn::open(self.address).expect("the node accepts connections")
     }
@@ -333,7 +334,7 @@ impl Node {
         self.info(field).parse().unwrap_or_else(|_| panic!("INFO has no number {field}"))
     }
 
-    /// Memory of its own: what it holds beside the pages of the pool's file.
+    /// Returns the anonymous resident memory, which excludes the pool file's pages.
     pub fn anonymous_bytes(&self) -> u64 {
         process::status_bytes(self.pid(), "RssAnon")
     }
@@ -350,13 +351,13 @@ impl Node {
         self.options.clone()
     }
 
-    /// Waits for it to end by itself; how it did, and what it logged.
+    /// Waits for the node to exit by itself. Returns its options, exit status and log.
     pub fn wait(mut self) -> (NodeOptions, ExitStatus, String) {
         let status = process::wait(&mut self.child, PATIENCE).expect("the node ends by itself");
         (self.options.clone(), status, self.log.final_text())
     }
 
-    /// Asks it to stop in order and waits until it has.
+    /// Shuts the node down gracefully, and waits for it to exit.
     pub fn stop(mut self) -> (NodeOptions, ExitStatus) {
         process::terminate(self.pid());
         let status = process::wait(&mut self.child, PATIENCE).expect("SIGTERM ends the node");

@@ -1,4 +1,4 @@
-//! Redis and Valkey processes: the oracle of the differential tests, and the benches' measure.
+//! Redis and Valkey processes: the oracle for differential tests, and the baseline for benchmarks.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,7 +35,7 @@ impl Peer {
         peer
     }
 
-    /// Starts it and waits for nothing.
+    /// Spawns the server without waiting for it to be ready.
     pub fn exec(program: &Path, dir: &Path, args: &[&str]) -> Peer {
         let port = ports::claim(1);
         let child = Command::new(program)
@@ -55,22 +55,22 @@ impl Peer {
         pong.is_ok_and(|reply| !reply.is_error())
     }
 
-    /// Where clients reach it.
+    /// Returns the client address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The process.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// A connection.
+    /// Opens a connection.
     pub fn connect(&self) -> Conn {
         Conn::open(self.address).expect("the peer accepts connections")
     }
 
-    /// Ends it at once.
+    /// Kills the server with SIGKILL.
     pub fn kill9(mut self) {
         self.child.kill().expect("a child of ours can be killed");
         self.child.wait().expect("a killed child can be waited for");

@@ -1,4 +1,4 @@
-//! What the pools of stopped nodes hold: whether replicas are alike, and what each shard has.
+//! Inspects the pools of stopped nodes: compares replicas, and lists each shard's contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use cairn_protocol::ids::ShardId;
 use cairn_protocol::slot_map::{Run, ShardMap, Unit};
 use cairn_store::{Db, PoolOptions, Store};
 
-/// A database and a name: a hash of the value, and the deadline.
+/// Maps (database, key) to (value hash, expiry time).
 pub type Keys = BTreeMap<(u64, Vec<u8>), (u64, Option<u64>)>;
 
 /// Where a node in `dir` keeps its replica of a shard.
@@ -28,7 +28,7 @@ fn opened(pool: &Path) -> Store {
     Store::open_file(pool, &options).expect("the pool opens").0
 }
 
-/// What a pool holds, key by key.
+/// Returns the keys in a pool.
 pub fn keys_of(pool: &Path) -> Keys {
     let store = opened(pool);
     let view = store.view();
@@ -49,12 +49,12 @@ fn hash_of(pool: &Path) -> u64 {
     state_hash(opened(pool).view()).expect("the state can be read")
 }
 
-/// The map of the shards, as a replica of the first one has it.
+/// Reads the shard map from a replica of the first shard.
 pub fn map_in(pool: &Path) -> Option<ShardMap> {
     read_shard_map(&opened(pool).view())
 }
 
-/// The units that a shard has, and those that are on their way there or from there.
+/// Returns the units that a shard owns, and those migrating to or from it.
 pub fn units_in(pool: &Path, shard: ShardId) -> (Vec<Run>, Vec<Run>) {
     let mut engine = Engine::new(opened(pool));
     if shard != ShardId::FIRST {
@@ -71,10 +71,10 @@ pub fn has(own: &[Run], unit: Unit) -> bool {
     own.iter().any(|run| run.contains(unit))
 }
 
-/// Compares the replicas of a shard.
+/// Asserts that the replicas of a shard are equal.
 ///
 /// # Panics
-/// They differ: it names some of the keys.
+/// If they differ, naming some of the keys.
 pub fn assert_alike(pools: &[PathBuf]) {
     let hashes: Vec<u64> = pools.iter().map(|pool| hash_of(pool)).collect();
     if hashes.iter().all(|hash| *hash == hashes[0]) {

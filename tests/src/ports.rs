@@ -1,8 +1,7 @@
-//! Ports for servers that a test starts, and starts again.
+//! Ports that stay reserved while a test restarts its servers.
 //!
-//! A port that the kernel once gave out may be given to somebody else as soon as it is not bound:
-//! to another test, or as the own end of a connection. These lie below what the kernel gives out,
-//! and no two processes of tests are given the same.
+//! An unbound ephemeral port can be reused at once, by another test or as a connection's source
+//! port. These ports are below the ephemeral range, and are never shared between test processes.
 
 use std::fs::read_to_string;
 use std::net::TcpListener;
@@ -10,25 +9,25 @@ use std::net::TcpListener;
 use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
-/// A node's peers find it on UDP so far above its clients' port, where nothing else is said.
+/// Default offset of a node's UDP peer port from its client port.
 pub const PEERS_ABOVE: u16 = 10_000;
 
-/// The kernel gives out 32768 and up; peers' ports lie below that too.
+/// Ephemeral ports start at 32768. Peer ports stay below that too.
 const FIRST: u16 = 12_000;
 const BLOCK_PORTS: u16 = 50;
 const BLOCKS: u16 = 200;
 
-/// Those that this process has; the last one still has ports to give.
+/// The blocks that this process owns. Ports are allocated from the last.
 static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
 
-/// Neighbouring ports. Whoever listens on the first one has the others.
+/// A range of ports, owned by the process that listens on the first.
 struct Block {
     first: TcpListener,
     given: u16,
 }
 
-/// The first of `count` neighbouring ports that are this process's until it ends: for clients on
-/// TCP, and [`PEERS_ABOVE`] them for peers on UDP.
+/// Reserves `count` consecutive TCP ports, and the UDP ports [`PEERS_ABOVE`] higher, until the
+/// process exits. Returns the first.
 pub fn claim(count: u16) -> u16 {
     assert!(count < BLOCK_PORTS, "{count} ports are more than a block has");
     let mut claimed = CLAIMED.lock();
@@ -41,7 +40,7 @@ pub fn claim(count: u16) -> u16 {
 }
 
 impl Block {
-    /// One that no process has.
+    /// Claims an unowned block.
     fn claim() -> Block {
         let from = std::process::id() % u32::from(BLOCKS);
         let blocks = (0..BLOCKS).map(|at| (from as u16 + at) % BLOCKS);
@@ -50,7 +49,7 @@ impl Block {
         Block { first, given: 1 }
     }
 
-    /// The first of `count` ports that were not given yet and that nobody else is found on.
+    /// Allocates `count` consecutive free ports, and returns the first.
     fn take(&mut self, count: u16) -> Option<u16> {
         let own = self.first.local_addr().expect("a bound socket has an address").port();
         let firsts = own + self.given..=own + BLOCK_PORTS - count;
@@ -60,8 +59,8 @@ impl Block {
     }
 }
 
-/// A program that another thread starts has a copy of every socket until its `exec`. So a probe
-/// that took the port could still hold it when the server comes. These two do not take it.
+/// Probes without occupying the port. A child forked by another thread holds a copy of every socket
+/// until `exec`, so an occupying probe could still block the server.
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
     probe.set_reuseaddr(true).expect("Linux has the option");
@@ -77,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    /// One test takes ports that the other may be given.
+    /// Serializes the tests: one binds ports that the other may be allocated.
     static TURN: Mutex<()> = Mutex::new(());
 
     #[test]

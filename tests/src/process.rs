@@ -1,11 +1,11 @@
-//! What the kernel says of a process, and the signals we send it.
+//! Process statistics and signals.
 
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 pub use cairn_protocol::seeds::setting;
 
-/// The kernel counts processor time for user space in hundredths of a second, on every Linux.
+/// `USER_HZ`, the unit of CPU times in `/proc`.
 const TICKS_A_SECOND: f64 = 100.0;
 
 /// A field of `/proc/PID/status` in bytes, such as `VmRSS` or `RssAnon`; 0 when it is not there.
@@ -38,11 +38,10 @@ pub fn signal(pid: u32, name: &str) {
     assert!(sent.is_ok_and(|status| status.success()), "cannot send SIG{name} to {pid}");
 }
 
-/// Stops a process until it is sent CONT. When this returns none of its threads runs any more: the
-/// system has them stop once the first of them gets to it.
+/// Sends SIGSTOP and waits until all threads have stopped, which happens asynchronously.
 ///
 /// # Panics
-/// When they do not stop within seconds.
+/// If they do not stop within ten seconds.
 pub fn pause(pid: u32) {
     signal(pid, "STOP");
     let is_stopped = |stat: String| {
@@ -86,10 +85,10 @@ pub fn eventually(timeout: Duration, mut condition: impl FnMut() -> bool) -> boo
     true
 }
 
-/// Asserts that something took no longer than it may.
+/// Asserts that `took` is below `limit`.
 ///
 /// # Panics
-/// When it did.
+/// If it is not.
 #[track_caller]
 pub fn assert_in_time(took: Duration, limit: Duration) {
     assert!(took < limit, "it took {took:?}, not {limit:?}");

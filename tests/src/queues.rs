@@ -1,7 +1,8 @@
-//! Clients that wait for elements of queues, by every command that does, and the judge of who got what.
+//! Queue consumers that use the blocking commands, and a checker of their deliveries.
 //!
-//! Each element is pushed once and names its queue. In the end each was given to one client, or lies where it was
-//! put, or is gone with a connection that broke: as many as a broken connection may have been given, and no more.
+//! Each element is pushed once and names its queue. In the end it was delivered to one client, is
+//! still queued, or was lost with a broken connection. Losses are bounded by what those connections
+//! could have received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -15,20 +16,19 @@ use crate::cluster::call_ok;
 use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 
-/// Queues of each type. Nobody ever pushes to the last one.
+/// Queues per type. The last one stays empty.
 const QUEUES: u64 = 4;
-/// How long a client waits for an answer: longer than a node tries to find a leader.
+/// Longer than a node tries to find a leader.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Who pushes pauses up to so long between two elements: the machine is to be busy, not full.
+/// Maximum delay between pushes, so as not to saturate the machine.
 const PAUSE_US: u64 = 16_000;
-/// How long waits last, in seconds.
+/// Blocking timeouts, in seconds.
 const WAITS: [&str; 4] = ["0.05", "0.3", "1", "4"];
-/// How long the last elements may take to be taken.
 const DRAINED: Duration = Duration::from_secs(60);
 /// The group that reads the streams.
 const GROUP: &str = "workers";
 
-/// A command that takes from a queue, and waits.
+/// A blocking command that consumes from a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Left,
@@ -70,7 +70,7 @@ impl Kind {
             Kind::Left => format!("BLPOP {queue} {wait}"),
             Kind::Right => format!("BRPOP {queue} {wait}"),
             Kind::Several => format!("BLMPOP {wait} 1 {queue} LEFT COUNT 3"),
-            // The slot of both is the queue's.
+            // Both keys hash to the same slot.
             Kind::Moved => format!("BLMOVE {queue} {queue}:moved LEFT RIGHT {wait}"),
             Kind::Least => format!("BZPOPMIN {queue} {wait}"),
             Kind::Greatest => format!("BZMPOP {wait} 1 {queue} MAX"),
@@ -114,44 +114,43 @@ impl Shared {
     }
 }
 
-/// What a client did.
+/// A client's record of its operations.
 #[derive(Debug, Default)]
 struct Done {
-    /// Elements that are in a queue for sure.
+    /// Elements whose push was acknowledged.
     pushed: Vec<String>,
-    /// Elements that were given to somebody, each with the queue it was asked of.
+    /// Received elements, each with the queue it was requested from.
     taken: Vec<(String, String)>,
-    /// What connections may have been given that broke.
+    /// Per queue, the most elements that broken connections may have consumed.
     broken: BTreeMap<String, usize>,
     errors: BTreeSet<String>,
 }
 
-/// Clients at work.
+/// Running producers and consumers.
 pub struct Queues {
     shared: Arc<Shared>,
     pushers: Vec<JoinHandle<Done>>,
     takers: Vec<JoinHandle<Done>>,
 }
 
-/// What became of all elements.
+/// The totals of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// Elements that were given to a client.
     pub taken: usize,
-    /// Elements that are gone with a connection that broke.
+    /// Elements lost with a broken connection.
     pub gone: usize,
-    /// Connections that broke while a client waited.
+    /// The most elements that broken connections may have consumed.
     pub broken: usize,
-    /// What clients were answered in place of an element.
+    /// Distinct error replies.
     pub errors: BTreeSet<String>,
 }
 
 impl Queues {
-    /// Starts so many clients of each kind, each at any of the nodes, and as many that push as there
-    /// are nodes.
+    /// Starts `each` consumers per command on random nodes, and one producer per node.
     ///
     /// # Panics
-    /// The groups that read streams cannot be made.
+    /// If the consumer groups cannot be created.
     pub fn start(addresses: Vec<SocketAddr>, each: usize, seed: u64) -> Queues {
         for number in 0..QUEUES {
             let stream = name("stream", number);
@@ -179,18 +178,18 @@ impl Queues {
         Queues { shared, pushers, takers }
     }
 
-    /// One more node to go to.
+    /// Adds a node for clients to use.
     ///
     /// # Panics
-    /// A client has panicked.
+    /// If a client has panicked.
     pub fn add(&self, address: SocketAddr) {
         self.shared.addresses.lock().expect("nobody panics with it").push(address);
     }
 
-    /// Stops pushing, has what is left taken, and judges. To be called when all nodes are well.
+    /// Stops the producers, drains the queues and checks the deliveries. All nodes must be healthy.
     ///
     /// # Errors
-    /// An element was given twice, or to who did not ask for it, or is lost.
+    /// If an element was duplicated, lost, or delivered from the wrong queue.
     pub fn finish(mut self) -> Result<Outcome, String> {
         let mut all = Done::default();
         self.shared.pushing.store(false, Ordering::Relaxed);
@@ -226,7 +225,7 @@ impl Done {
         Ok(())
     }
 
-    /// Judges what was taken, `left` being what still lies there, and `moved` what was moved.
+    /// Checks the deliveries. `left` is still queued, and `moved` is in the BLMOVE destinations.
     fn judge(self, left: Vec<String>, moved: Vec<String>) -> Result<Outcome, String> {
         let (mut wrong, mut given) = (String::new(), BTreeSet::new());
         let mut once = BTreeSet::new();
@@ -268,14 +267,14 @@ impl Done {
     }
 }
 
-/// All that was moved.
+/// Returns the elements in the BLMOVE destinations.
 fn moved(address: SocketAddr) -> Vec<String> {
     let lists = (0..QUEUES).map(|number| format!("{}:moved", name("list", number)));
     let items = lists.map(|list| call_ok(address, &["LRANGE", &list, "0", "-1"]));
     items.flat_map(|reply| reply.items().iter().map(Reply::text).collect::<Vec<_>>()).collect()
 }
 
-/// All that still lies in queues.
+/// Returns the elements still queued.
 fn left(address: SocketAddr) -> Vec<String> {
     let mut left = Vec::new();
     let texts = |reply: Reply| reply.items().iter().map(Reply::text).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! A blocking client for RESP2 and RESP3, written without Cairn's codec so that it can judge it.
+//! A blocking RESP2 and RESP3 client, independent of Cairn's codec so that it can check it.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,9 +9,9 @@ use std::time::Duration;
 pub enum Reply {
     /// One line: its type byte (`+`, `-`, `:`, `,`, `#`, `_`, `(`) and the rest.
     Line(u8, Vec<u8>),
-    /// Counted bytes: `$`, `=` or `!`; None for RESP2's null.
+    /// A bulk string: `$`, `=` or `!`; `None` for RESP2's null.
     Bulk(u8, Option<Vec<u8>>),
-    /// Counted replies: `*`, `%` (keys and values in turn), `~` or `>`; None for RESP2's null.
+    /// An aggregate: `*`, `%` (alternating keys and values), `~` or `>`; `None` for RESP2's null.
     List(u8, Option<Vec<Reply>>),
 }
 
@@ -36,7 +36,7 @@ impl Reply {
         matches!(self, Reply::Line(b'_', _) | Reply::Bulk(_, None) | Reply::List(_, None))
     }
 
-    /// Bytes of a line or of counted bytes.
+    /// Returns the bytes of a line or bulk string.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Reply::Line(b'_', _) => None,
@@ -46,7 +46,7 @@ impl Reply {
         }
     }
 
-    /// Text of a line or of counted bytes, for messages and searches.
+    /// Returns a line or bulk string as lossy text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(self.bytes().unwrap_or_default()).into_owned()
     }
@@ -120,7 +120,7 @@ impl Conn {
         Conn::open_within(address, Duration::from_secs(30))
     }
 
-    /// Connects; nothing may take longer than `patience`, neither this nor a reply.
+    /// Connects, with `patience` as the connect, read and write timeout.
     pub fn open_within(address: SocketAddr, patience: Duration) -> io::Result<Conn> {
         let stream = TcpStream::connect_timeout(&address, patience)?;
         stream.set_nodelay(true)?;
@@ -149,17 +149,17 @@ impl Conn {
 }
 
 impl<S: Read + Write> Conn<S> {
-    /// Speaks over `stream`.
+    /// Wraps `stream`.
     pub fn over(stream: S) -> Conn<S> {
         Conn { stream, out: Vec::new(), input: Vec::new(), at: 0 }
     }
 
-    /// What it speaks over, for tests that misbehave.
+    /// Returns the underlying stream, for tests that misbehave.
     pub fn stream(&self) -> &S {
         &self.stream
     }
 
-    /// The same, to change it.
+    /// Returns the underlying stream mutably.
     pub fn stream_mut(&mut self) -> &mut S {
         &mut self.stream
     }
@@ -198,7 +198,7 @@ impl<S: Read + Write> Conn<S> {
         self.receive()
     }
 
-    /// A pipeline.
+    /// Sends a pipeline and returns its replies.
     pub fn call_all<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> io::Result<Vec<Reply>> {
         requests.iter().for_each(|args| self.queue(args));
         self.flush()?;

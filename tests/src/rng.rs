@@ -1,4 +1,4 @@
-//! Random numbers that a seed repeats.
+//! Seeded random numbers.
 
 use std::hash::{BuildHasher, RandomState};
 

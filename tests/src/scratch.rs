@@ -1,10 +1,10 @@
-//! Directories for tests and benches on each medium.
+//! Temporary directories in memory or on disk.
 
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-/// Where a test's data lies.
+/// The storage for a test's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Medium {
     /// tmpfs: `/dev/shm`.
@@ -17,7 +17,7 @@ impl Medium {
     /// Both.
     pub const ALL: [Medium; 2] = [Medium::Memory, Medium::File];
 
-    /// The directory below which its data is put.
+    /// Returns the parent of the temporary directories.
     pub fn base(self) -> PathBuf {
         match self {
             Medium::Memory => PathBuf::from("/dev/shm"),
@@ -28,12 +28,12 @@ impl Medium {
     }
 }
 
-/// A new directory that goes away with this value.
+/// A temporary directory, removed on drop.
 #[derive(Debug)]
 pub struct Scratch(TempDir);
 
 impl Scratch {
-    /// Makes one.
+    /// Creates a directory on `medium`.
     pub fn new(medium: Medium) -> Scratch {
         let made = tempfile::Builder::new().prefix("cairn-test-").tempdir_in(medium.base());
         Scratch(made.expect("a temporary directory can be made"))
@@ -45,7 +45,7 @@ impl Scratch {
     }
 }
 
-/// Bytes that a directory's files take on their medium: blocks, not lengths.
+/// Returns a directory's disk usage: allocated blocks, not file lengths.
 pub fn disk_bytes(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(meta) = std::fs::symlink_metadata(path) else { return 0 };

@@ -1,5 +1,5 @@
-//! Wall clocks that are off. libfaketime stands between a node and its machine's clock, and a file says
-//! by how much it is off; the clocks that leases are counted with go on as they are.
+//! Wall clock skew through libfaketime, with the offset in a file. The monotonic clocks that leases
+//! use are unaffected.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +7,10 @@ use crate::node::NodeOptions;
 
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// Whether clocks can be moved here.
+/// Checks that libfaketime is installed.
 ///
 /// # Errors
-/// What to do if not.
+/// How to install it.
 pub fn available() -> Result<(), String> {
     match Path::new(LIBRARY).exists() {
         true => Ok(()),

@@ -1,9 +1,8 @@
-//! Writers that can tell what a crash may leave of what they wrote.
+//! Writers that check crash recovery.
 //!
-//! Each owns its keys and sends writes whose effect it can foretell. What a node holds after a
-//! crash must then be the state after some prefix of what that writer sent, one that includes at
-//! least everything acknowledged: one prefix for all its keys together, so that a write applied
-//! twice, in part or out of order shows too.
+//! Each owns its keys and sends writes with predictable effects. After a crash, a node must hold
+//! the state after some prefix of the writer's writes that includes all acknowledged ones. One
+//! prefix must explain all its keys, so duplicated, partial and reordered writes are detected too.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,7 +41,7 @@ enum Write {
     },
 }
 
-/// What a writer's keys hold.
+/// The state of a writer's keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Model {
     keys: BTreeMap<u64, Vec<u8>>,
@@ -71,7 +70,7 @@ impl Model {
     }
 }
 
-/// How far a writer is since its last check, to be looked at while it writes.
+/// A writer's progress since its last check, readable while it runs.
 #[derive(Debug, Default)]
 pub struct Progress {
     sent: AtomicUsize,
@@ -88,7 +87,7 @@ pub struct Moment {
 }
 
 impl Progress {
-    /// What can be said of now.
+    /// Returns the current counts.
     pub fn moment(&self) -> Moment {
         // Acknowledged first: it never passes what was sent.
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
@@ -96,7 +95,7 @@ impl Progress {
     }
 }
 
-/// A state that a writer's keys have gone through, to go on from.
+/// The model's state after a prefix of the writes.
 #[derive(Clone, Debug, Default)]
 pub struct Reached {
     state: Model,
@@ -122,7 +121,7 @@ impl Writer {
         Writer { id, rng, settled: Model::default(), sent: vec![], progress, serial: 0 }
     }
 
-    /// How far it is, for others to look at while it runs.
+    /// Returns a handle to the writer's progress.
     pub fn progress(&self) -> Arc<Progress> {
         Arc::clone(&self.progress)
     }
@@ -232,7 +231,7 @@ impl Writer {
         }
     }
 
-    /// What the node holds of this writer's keys.
+    /// Reads this writer's keys from the node.
     fn read_back(&self, conn: &mut Conn) -> Model {
         let mut request = vec![b"MGET".to_vec(), self.counter()];
         request.extend((0..KEYS).map(|number| self.key(number)));
@@ -244,10 +243,10 @@ impl Writer {
         Model { keys: held.collect(), counter: counter.text().parse().unwrap_or(0) }
     }
 
-    /// Checks what a restarted node holds, and goes on from there.
+    /// Checks a restarted node's state, and makes it the new baseline.
     ///
     /// # Panics
-    /// When that cannot be, with `seed`.
+    /// If no valid prefix explains the state. The message includes `seed`.
     pub fn check(&mut self, conn: &mut Conn, seed: u64) {
         let moment = self.progress.moment();
         let found = self.read_back(conn);
@@ -260,13 +259,13 @@ impl Writer {
         self.progress.acknowledged.store(0, Ordering::SeqCst);
     }
 
-    /// Checks what a node holds that was started on an image taken at `moment`: what had been
-    /// acknowledged when it was begun, and sent when it was whole. `from` is a state before that,
-    /// such as [`settled`](Self::settled), and is moved up to what was acknowledged. Returns how
-    /// many keys the writer has there.
+    /// Checks a node started from a disk image. `moment` counts the writes acknowledged when the
+    /// image was begun and sent when it was complete. `from` is an earlier state, such as
+    /// [`settled`](Self::settled), and is advanced past the acknowledged writes. Returns the
+    /// writer's key count.
     ///
     /// # Errors
-    /// What is missing, or there and was never written.
+    /// Describes missing or unexpected values.
     pub fn judge(
         &self,
         conn: &mut Conn,

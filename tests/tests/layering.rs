@@ -1,5 +1,5 @@
-//! The walls of the house: which crate may import which, what must not stand in the core, and the
-//! floors of the engine, the node and its server.
+//! Architecture rules: dependencies between crates, APIs banned from the core, and the layers of
+//! the engine, the node and its server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +28,7 @@ fn sources(dir: &str) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Code without comments and string contents do not matter here: words in comments are allowed.
+/// Returns the numbered lines without comments, in which any word is allowed.
 fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines()
         .enumerate()
@@ -149,7 +149,7 @@ fn clocks_are_read_in_one_place_of_the_node() {
     }
 }
 
-/// The paths that a file's own code names, from its crate's root. Tests may use any floor.
+/// Returns the crate-relative paths in a file's non-test code. Tests may use any layer.
 fn paths_in(module: &[&str], text: &str) -> Vec<String> {
     let own = text.split("\nmod tests {").next().unwrap_or("");
     let code: String = code_lines(own).flat_map(|(_, line)| [line, " "]).collect();
@@ -174,7 +174,8 @@ fn paths_in(module: &[&str], text: &str) -> Vec<String> {
     paths
 }
 
-/// Each module of `house` is one of these floors, bottom up, and imports none above it.
+/// Asserts that each module under `house` is in one of the layers `floors`, listed bottom up, and
+/// imports no higher one.
 fn assert_floors(src: &str, house: &str, floors: &str) {
     let floor_of = |path: &str| {
         let name = path.strip_prefix(house)?.split("::").next()?;
@@ -192,7 +193,7 @@ fn assert_floors(src: &str, house: &str, floors: &str) {
         }
         let floor = floor_of(&own).unwrap_or_else(|| panic!("{own} lies on no floor"));
         for path in paths_in(&module, &text) {
-            // The root of a crate exports from all floors.
+            // A crate's root re-exports from all layers.
             if floor_of(&path).map_or(house.is_empty(), |other| other > floor) {
                 upwards.push(format!("{own} imports {path}"));
             }

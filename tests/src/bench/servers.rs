@@ -1,4 +1,4 @@
-//! Servers beside each other: what an operation costs each of them, measured in turns.
+//! Compares the cost of operations across servers, with interleaved measurements.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,9 +16,9 @@ use crate::tools::{self, REDIS_REMEDY};
 pub struct Server {
     /// Short, for tables.
     pub name: &'static str,
-    /// Where clients reach it.
+    /// The client address.
     pub address: SocketAddr,
-    /// Where it is measured under TLS, or 0.
+    /// The TLS port to measure, or 0.
     pub tls_port: u16,
     /// Its process.
     pub pid: u32,
@@ -26,7 +26,7 @@ pub struct Server {
     _dir: Scratch,
 }
 
-/// Held for as long as it is to run.
+/// Keeps the server running until dropped.
 #[derive(Debug)]
 enum Process {
     Cairn { _node: Node },
@@ -57,7 +57,7 @@ impl Server {
     }
 }
 
-/// Clients that each of [`in_memory`] takes.
+/// `maxclients` of the [`in_memory`] servers.
 const CLIENTS: &str = "11000";
 
 /// Cairn with its log, redis-server and Valkey without persistence, all on memory; also the older build that
@@ -80,17 +80,17 @@ pub fn in_memory() -> Option<Vec<Server>> {
     Some(servers)
 }
 
-/// What a run gave.
+/// The result of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
-    /// Operations.
+    /// Operations per second.
     pub per_second: f64,
-    /// Processor time of the server for each of them.
+    /// Server CPU time per operation.
     pub cpu_us: f64,
 }
 
 impl Sample {
-    /// What `operations` took that `work` has `server` do, behind what `work` returns.
+    /// Measures `work`, which runs `operations` operations on `server`.
     pub fn of<T>(server: &Server, operations: u64, work: impl FnOnce() -> T) -> (T, Sample) {
         let (start, cpu) = (Instant::now(), cpu_seconds(server.pid));
         let worked = work();
@@ -105,8 +105,8 @@ impl Sample {
 pub struct Comparison(Option<Table>);
 
 impl Comparison {
-    /// Measures all servers in turns, in another order each round, and adds the medians: those of the first server,
-    /// and its speed and its operations in a second of processor time as multiples of each other server's.
+    /// Measures all servers, rotating their order each round. Adds a row with the first server's
+    /// medians, and its throughput and operations per CPU second relative to each other server.
     pub fn add(&mut self, name: &str, servers: &[Server], run: impl Fn(&Server) -> Sample) {
         let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); servers.len()];
         for round in 0..rounds(3) as usize {

@@ -1,4 +1,4 @@
-//! Strings as rows of bits.
+//! Bitmaps.
 
 use crate::rng::Rng;
 

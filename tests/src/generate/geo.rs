@@ -1,7 +1,7 @@
-//! Positions.
+//! Geo commands.
 //!
-//! Distances that are stored may differ in their last bit, since redis-server takes sines from the machine's
-//! libc: they have a key of their own, whose scores nobody reads.
+//! Stored distances may differ in the last bit, since redis-server uses libc's sine. They go to a
+//! separate key whose scores are never read.
 
 use crate::rng::Rng;
 
@@ -43,7 +43,7 @@ const RARE: &[&str] = &[
     "GEOADD gkey inf|1e300|-200 latitude gmember",
 ];
 
-/// No two of these places lie equally far from a third.
+/// No two of these points are equidistant from a third.
 const LONGITUDES: &[&str] = &[
     "13.361389",
     "15.087269",

@@ -51,7 +51,7 @@ const RARE: &[&str] = &[
 
 const FIELDS: &[&[u8]] =
     &[b"a", b"b", b"c", b"field", b"", b"\x00\xff\r\n", b"1", b"-1", b"9223372036854775807"];
-/// Asked for as often as they can be told apart, or refused.
+/// Counts for HRANDFIELD and similar commands, valid and invalid.
 const DRAWS: &[&str] = &[
     "0",
     "1",
@@ -92,7 +92,7 @@ fn field(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-/// Around the length that makes a listpack a hashtable, and the one that a packed form holds.
+/// Returns a value near the size limit of Redis's listpack or of Cairn's packed encoding.
 fn text(rng: &mut Rng) -> Vec<u8> {
     let len = match rng.below(6) {
         0 => 200 + rng.below(1000),
@@ -111,7 +111,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
     fill(rng, hash)
 }
 
-/// Makes a hash large, a command or many at a time, up to around a limit of either server.
+/// Fills a hash, in batches of random size, to near an encoding limit of either server.
 fn fill(rng: &mut Rng, hash: Vec<u8>) -> Vec<Step> {
     let fields = match rng.below(8) {
         0 => 3000,

@@ -4,14 +4,14 @@ use crate::rng::Rng;
 
 use super::{Family, Step, known_argument};
 
-/// The keys with sketches are none of the family's: others would damage them, and Redis goes on with what
-/// is left.
+/// The sketches are not in `keys`: other families would corrupt them, and Redis keeps using a
+/// corrupt sketch.
 pub const FAMILY: Family =
     Family { common: COMMON, rare: RARE, keys: &[COUNTED], argument, special };
 
 const SKETCHES: &[&[u8]] = &[b"hll", b"hll:2", b"{t}hll"];
-/// Redis keeps the count of a key that is asked alone, so that its string differs from then on: a copy is
-/// asked, and deleted.
+/// Redis caches a single-key PFCOUNT in the string, which then differs. So this temporary copy is
+/// counted instead.
 const COUNTED: &[u8] = b"hll:counted";
 
 const COMMON: &[&str] = &[

@@ -49,7 +49,8 @@ const RARE: &[&str] = &[
     "COPY any any DB=odd",
 ];
 
-/// What redis-server 7.0 dumped: a string, an integer, a list, sets, a hash, a sorted set; and damage.
+/// DUMP payloads of redis-server 7.0 (string, integer, list, sets, hash, sorted set), and corrupt
+/// ones.
 const PAYLOADS: &[&[u8]] = &[
     b"\x00\x05hello\x0a\x00cr\xdfve4 \x0a",
     b"\x00\xc2\x90\xee\xfe\xff\x0a\x00(u\xde{\x13\xeb(\x00",
@@ -65,7 +66,7 @@ const PAYLOADS: &[&[u8]] = &[
     b"",
 ];
 
-/// The databases from 16 on exist only here.
+/// Databases 16 and up exist only in Cairn.
 const DATABASES: &[&str] = &["0", "1", "2", "3", "15", "-1", "x!", ""];
 const SMALL_DATABASES: &[&str] = &["0", "0", "0", "0", "1"];
 

@@ -35,7 +35,7 @@ const COMMON: &[&str] = &[
     "LTRIM list near|place near|place",
     "LINSERT list BEFORE|AFTER|before|ON element element|big",
     "LREM list few element",
-    // Not with the least integer, which 7.0 takes and 7.2 refuses; nor below as a rank.
+    // Avoid `i64::MIN`, here and as a rank below: Redis 7.0 accepts it and 7.2 does not.
     "LREM list small|9223372036854775807|x|01|1.0 element",
     "LPOS list element",
     "LPOS list element RANK=few|RANK=9223372036854775807|RANK=x|- COUNT=pops|- MAXLEN=pops|-",
@@ -99,7 +99,7 @@ fn big(rng: &mut Rng) -> Vec<u8> {
     vec![b'b'; around + rng.below(12) as usize]
 }
 
-/// Makes a list large, a command or many at a time, by either end or in the middle.
+/// Fills a list at either end, in batches of random size, and inserts in the middle.
 fn special(rng: &mut Rng) -> Vec<Step> {
     let list = known_argument(rng, "list");
     let elements = match rng.below(6) {

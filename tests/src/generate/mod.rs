@@ -1,8 +1,8 @@
-//! Streams of commands from a seed, made from templates: what the families share.
+//! Generates command streams from a seed and templates.
 //!
-//! A template is a line of words. A word in capitals stands for itself; a small one for an argument
-//! of that kind (`argument`, and each family's own). `a|b` is one of the two, `-` is nothing,
-//! `a=b` is two words in turn, and `a+` is one to three times `a`.
+//! A template is a line of words. An uppercase word is a literal; a lowercase word is an argument
+//! of that kind (see `argument`, here and in each family). `a|b` is either, `-` is nothing, `a=b`
+//! is two consecutive words, and `a+` is one to three times `a`.
 
 mod bitmaps;
 mod geo;
@@ -29,22 +29,22 @@ pub enum Step {
     Scan {
         /// The words before the cursor.
         command: Vec<Vec<u8>>,
-        /// The words behind it.
+        /// The words after the cursor.
         options: Vec<Vec<u8>>,
     },
-    /// SPOP, whose choice is the node's: the other server is made to agree.
+    /// SPOP. The node chooses the members, and the same ones are removed from the other server.
     Pop {
         /// The set.
         key: Vec<u8>,
         /// How many members, if the command says so.
         count: Option<u64>,
     },
-    /// Long enough for the shortest deadlines to pass.
+    /// A pause long enough for the shortest TTLs to expire.
     Pause,
 }
 
 impl Step {
-    /// For people.
+    /// Formats the step for messages.
     pub fn show(&self) -> String {
         match self {
             Step::Call(args) => show(args),
@@ -77,17 +77,17 @@ pub fn show(args: &[Vec<u8>]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// What a family of commands adds to the streams.
+/// The generator for one family of commands.
 pub struct Family {
     /// Its commands.
     common: &'static [&'static str],
-    /// Those that would rule a stream if they came often.
+    /// Commands that would dominate a stream if they were frequent.
     rare: &'static [&'static str],
-    /// The keys its commands work on; those of other families meet them now and then.
+    /// The family's keys. Other families use them occasionally.
     keys: &'static [&'static [u8]],
-    /// A value of a kind that only its templates name.
+    /// Generates the family's own kinds of arguments.
     argument: fn(&mut Rng, &str) -> Option<Vec<u8>>,
-    /// Steps that no template can say: iterations, filling a large collection. May be none.
+    /// Generates steps that templates cannot express, such as scans or bulk fills. May return none.
     special: fn(&mut Rng) -> Vec<Step>,
 }
 
@@ -106,9 +106,9 @@ const FAMILIES: &[Family] = &[
     transactions::FAMILY,
 ];
 
-/// The stream of `seed`. Every second one is mostly about one family. One in three has deadlines
-/// that pass during the stream; DBSIZE is left out of those, since redis-server counts what has expired
-/// until it gets round to deleting it. In one in three some of the commands are called by scripts.
+/// Generates the stream of `seed`. Half the streams favour one family. A third have TTLs that
+/// expire during the stream; these omit DBSIZE, since redis-server counts expired keys until it
+/// deletes them. A third wrap some commands in scripts.
 pub fn stream(seed: u64, steps: usize) -> Vec<Step> {
     let mut rng = Rng::new(seed);
     let short_deadlines = rng.once_in(3);
@@ -135,8 +135,8 @@ pub fn stream(seed: u64, steps: usize) -> Vec<Step> {
     if rng.once_in(3) { scripts::wrap(&mut rng, stream) } else { stream }
 }
 
-/// Puts words that do not fit in a block of the pool in the place of a few: keys, fields and members, and
-/// whatever else is called so.
+/// Replaces every occurrence of a few keys, fields and members with names too large for a pool
+/// block.
 fn lengthen(rng: &mut Rng, stream: &mut [Step]) {
     let keys = [rng.pick(FAMILIES), rng.pick(FAMILIES)].map(|family| *rng.pick(family.keys));
     let words = [keys[0], keys[1], b"b", b"m1", b"m7", b"f:7"];
@@ -268,8 +268,8 @@ const SMALL: &[&str] = &["0", "1", "2", "3", "10", "-1"];
 
 /// A value of the kind `name`; None when there is no such kind.
 fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
-    // Far enough not to pass during a run, and never the same twice: whether a deadline is later
-    // than an equal one a millisecond before is a matter of luck.
+    // Too far to expire during a run, and never repeated: comparing equal TTLs set a millisecond
+    // apart would depend on timing.
     let far = 1000 + rng.below(900_000_000);
     let text = match name {
         "key" => return Some(key_of(rng, &strings::FAMILY)),

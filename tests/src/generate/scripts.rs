@@ -1,11 +1,10 @@
-//! Scripts around the commands of all families: what a script is told, and what its client.
+//! Wraps commands in scripts, to compare the conversion of replies to and from Lua.
 
 use crate::rng::Rng;
 
 use super::Step;
 
-/// Executes the commands in its arguments, each behind the count of its words, and returns what each
-/// answers.
+/// Executes the commands in ARGV, each prefixed by its word count, and returns their replies.
 const SEVERAL: &str = "\
     local replies, at = {}, 1 \
     while at <= #ARGV do \
@@ -18,8 +17,7 @@ const SEVERAL: &str = "\
 /// Executes one command, and fails if that does.
 const ONE: &str = "return redis.call(unpack(ARGV))";
 
-/// Whether a script may execute a command as its client would have it executed. What iterates, and what
-/// is drawn at random, others compare.
+/// Whether a command can be wrapped. Scans and nondeterministic commands are compared separately.
 fn fits(args: &[Vec<u8>]) -> bool {
     const OTHERWISE: [&str; 9] =
         ["SORT", "SORT_RO", "SCAN", "HSCAN", "SSCAN", "ZSCAN", "KEYS", "RANDOMKEY", "SPOP"];
@@ -27,7 +25,7 @@ fn fits(args: &[Vec<u8>]) -> bool {
     !OTHERWISE.iter().any(|name| is(name)) && args.len() < 100
 }
 
-/// Puts commands that follow one another into a script, here and there.
+/// Randomly wraps runs of consecutive commands in scripts.
 pub fn wrap(rng: &mut Rng, stream: Vec<Step>) -> Vec<Step> {
     let (mut wrapped, mut steps) = (Vec::new(), stream.into_iter().peekable());
     while let Some(step) = steps.next() {

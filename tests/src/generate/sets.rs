@@ -81,7 +81,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
             vec![Step::Pop { key: set, count: Some(rng.below(most)) }]
         }
         3 => {
-            // Not as a template: without its last word each would draw.
+            // Not a template: with its last word dropped, it would pop a random member.
             let refused = *rng.pick(&["-1", "x", "", "1.0", "9223372036854775808"]);
             let args = [&b"SPOP"[..], &set, refused.as_bytes()].map(<[u8]>::to_vec);
             vec![Step::Call(args.to_vec())]
@@ -90,7 +90,7 @@ fn special(rng: &mut Rng) -> Vec<Step> {
     }
 }
 
-/// Makes a set large, a command or many at a time, up to around a limit of either server.
+/// Fills a set, in batches of random size, to near an encoding limit of either server.
 fn fill(rng: &mut Rng, set: Vec<u8>) -> Vec<Step> {
     let members = match rng.below(8) {
         0 => 3000,

@@ -1,4 +1,4 @@
-//! Streams. Ids are given, for the servers' clocks differ; and nothing tells how long ago something was.
+//! Streams. IDs are explicit and idle times are not queried, since the servers' clocks differ.
 
 use crate::rng::Rng;
 
@@ -53,7 +53,7 @@ const RARE: &[&str] = &[
     "XRANGE stream odd_id odd_id",
 ];
 
-/// As many ids as there may be entries that are named: few, so that most are hit.
+/// Size of the ID range: small, so that most IDs match an entry.
 const IDS: u64 = 400;
 const ODD_IDS: &[&str] = &[
     "5-*",
@@ -76,7 +76,7 @@ fn argument(rng: &mut Rng, name: &str) -> Option<Vec<u8>> {
         "group" => format!("g:{}", rng.below(2)),
         "consumer" => format!("c:{}", rng.below(3)),
         "id" => format!("{}-{}", rng.below(IDS), rng.below(2)),
-        // Most stand behind what there is, and none so far that the next would not.
+        // Mostly above the stream's last ID, but not so high as to block later additions.
         "next_id" if rng.once_in(4) => format!("{}-*", rng.below(IDS)),
         "next_id" => format!("{}-{}", rng.below(IDS), rng.below(1 << 20)),
         "odd_id" => rng.pick(ODD_IDS).to_string(),

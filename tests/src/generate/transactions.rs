@@ -15,7 +15,7 @@ fn argument(_: &mut Rng, _: &str) -> Option<Vec<u8>> {
     None
 }
 
-/// A whole transaction; two in three depend on keys, of which some have been changed by then.
+/// Generates a transaction. Two in three watch keys, which may change before it runs.
 fn special(rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut call = |args| steps.push(Step::Call(args));

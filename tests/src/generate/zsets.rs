@@ -198,7 +198,7 @@ fn fill_equal(rng: &mut Rng, key: &[u8]) -> Vec<Step> {
     filled(rng, key, size, |_| "0".to_owned())
 }
 
-/// Members in portions: Redis 7.2 takes a large number of arguments for a large set, 7.0 does not.
+/// Adds members in batches: Redis 7.2 picks the encoding from the argument count, and 7.0 does not.
 fn filled(
     rng: &mut Rng,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! The search for an order, backwards out of each dead end.
+//! The backtracking search for a linearization.
 
 use std::collections::{HashMap, HashSet};
 
@@ -6,15 +6,15 @@ use super::Settled;
 use crate::history::State;
 use crate::rng::Rng;
 
-/// Whether some order explains operations that all took effect.
+/// Whether operations that all took effect have a linearization.
 pub(super) fn order_exists(operations: &[Settled]) -> bool {
     Search::new(operations).run()
 }
 
-/// The calls and answers that are not in the order yet, by time: a list from which they are taken
-/// and into which they are put back in O(1).
+/// The calls and replies not yet linearized, sorted by time: a linked list with O(1) removal and
+/// restoration.
 struct Timeline {
-    /// Which operation an event is of; calls are told from answers by `answer_of`.
+    /// The operation of each event.
     operation: Vec<usize>,
     is_call: Vec<bool>,
     next: Vec<usize>,
@@ -24,7 +24,7 @@ struct Timeline {
     answer_of: Vec<usize>,
 }
 
-/// Where the list begins and ends.
+/// The list's sentinel node.
 const HEAD: usize = 0;
 
 impl Timeline {
@@ -32,7 +32,7 @@ impl Timeline {
         let calls = operations.iter().enumerate().map(|(at, op)| (op.invoked, 0u8, at));
         let answers = operations.iter().enumerate().map(|(at, op)| (op.returned, 1u8, at));
         let mut events: Vec<(u64, u8, usize)> = calls.chain(answers).collect();
-        // Calls first: what begins when another ends is concurrent with it.
+        // Calls sort first, so that operations that touch in time are concurrent.
         events.sort_unstable();
         let count = events.len() + 1;
         let mut timeline = Timeline {
@@ -53,7 +53,7 @@ impl Timeline {
         timeline
     }
 
-    /// The first call from `event` on that no answer stands before.
+    /// Returns `event` if it is a call.
     fn call_from(&self, event: usize) -> Option<usize> {
         (event != HEAD && self.is_call[event]).then_some(event)
     }
@@ -65,7 +65,7 @@ impl Timeline {
         }
     }
 
-    /// Puts back what was taken last.
+    /// Restores the most recently removed operation.
     fn put_back(&mut self, operation: usize) {
         for event in [self.answer_of[operation], self.call_of[operation]] {
             self.next[self.previous[event]] = event;
@@ -74,30 +74,29 @@ impl Timeline {
     }
 }
 
-/// A choice that may have been wrong: a write that others could have come before.
+/// A backtracking point: a write that was chosen among several candidates.
 struct Choice {
     /// The write's call.
     call: usize,
-    /// How long the order was before it.
+    /// The length of the order before the write.
     order_len: usize,
-    /// What the key held before it.
+    /// The key's state before the write.
     before: State,
 }
 
 struct Search<'a> {
     operations: &'a [Settled],
     timeline: Timeline,
-    /// What the key holds after `order`.
+    /// The key's state after `order`.
     state: State,
     order: Vec<usize>,
-    /// How many that are not in the order yet saw a value.
+    /// Per state, the number of remaining operations that observed it.
     unseen: HashMap<State, usize>,
-    /// What stands for an operation in `hash`.
+    /// Each operation's random contribution to `hash`.
     marks: Vec<u128>,
-    /// Of the operations in the order, whatever their order.
+    /// Hash of the set of linearized operations.
     hash: u128,
-    /// What was tried without success: 128 bits stand for a set of operations, and that two sets
-    /// ever share them is less likely than that this machine fails.
+    /// Configurations already explored. A 128-bit collision is less likely than a hardware failure.
     tried: HashSet<(u128, State)>,
     choices: Vec<Choice>,
 }
@@ -144,8 +143,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Appends what can do no harm now: whoever sees what is there, and, once all have, a write
-    /// that nobody sees. An order that has them later has a twin that has them here.
+    /// Appends the operations that need no backtracking: reads of the current state and, after all
+    /// of those, writes that are never read. Any valid order can be rearranged to have them here.
     fn take_what_is_free(&mut self) {
         let mut event = self.timeline.next[HEAD];
         while let Some(call) = self.timeline.call_from(event) {
@@ -153,7 +152,7 @@ impl<'a> Search<'a> {
             event = self.timeline.next[call];
             if self.is_free(operation) {
                 self.append(operation);
-                // It may have been what others had to wait for, or what they were to see.
+                // Start over, since this may have enabled other operations.
                 event = self.timeline.next[HEAD];
             }
         }
@@ -169,7 +168,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// How many are yet to see a state.
+    /// Returns the number of remaining operations that observed `state`.
     fn left(&self, state: State) -> usize {
         self.unseen.get(&state).copied().unwrap_or(0)
     }
@@ -178,7 +177,7 @@ impl<'a> Search<'a> {
     fn choice_from(&self, mut event: usize) -> Option<usize> {
         while let Some(call) = self.timeline.call_from(event) {
             let Settled { saw, wrote, .. } = self.operations[self.timeline.operation[call]];
-            // What is yet to be seen must stay, and comes only once.
+            // Values are unique, so one that is yet to be read cannot be overwritten.
             let fits = match saw {
                 None => self.left(self.state) == 0,
                 Some(saw) => saw == self.state && self.left(self.state) == 1,

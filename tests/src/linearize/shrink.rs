@@ -1,16 +1,16 @@
-//! From a history that no order explains to a small part of it that none explains either.
+//! Shrinks a non-linearizable history to a small non-linearizable subset.
 //!
-//! Only what cannot be to blame is left out: a read, or a value altogether, with its write and all
-//! that saw it. In an order that explains the whole a value holds for one stretch of time, and the
-//! order without that stretch explains the rest; so if nothing explains the rest, nothing explains
-//! the whole.
+//! It removes only a read, or a value with its write and all its observers. In a linearization each
+//! value holds for one interval, and removing that interval linearizes the rest. So if the rest is
+//! not linearizable, neither is the whole.
 
 use std::collections::HashSet;
 
 use super::is_linearizable;
 use crate::history::{Operation, Value};
 
-/// The fewest operations, by time, that were found to have no order; `operations` has none.
+/// Returns the smallest non-linearizable subset found, sorted by time. `operations` must be
+/// non-linearizable.
 pub fn least(operations: &[Operation]) -> Vec<Operation> {
     let values: Vec<Value> = operations.iter().filter_map(|op| op.wrote).collect();
     let (mut kept, _) = reduce(operations.to_vec(), values, without);
@@ -30,8 +30,8 @@ pub fn least(operations: &[Operation]) -> Vec<Operation> {
     kept
 }
 
-/// Leaves out of `operations` as many of `parts` as it can, large pieces first. Says whether that
-/// were any.
+/// Removes as many of `parts` as possible, large chunks first. Also returns whether any were
+/// removed.
 fn reduce<P: Copy + PartialEq>(
     mut operations: Vec<Operation>,
     mut parts: Vec<P>,
@@ -57,7 +57,7 @@ fn reduce<P: Copy + PartialEq>(
     (operations, reduced)
 }
 
-/// What is left without some values. Who replaced one of them and saw it goes too, with its own.
+/// Removes `values`, and transitively the values of swaps that observed them.
 fn without(operations: &[Operation], values: &[Value]) -> Vec<Operation> {
     let mut gone: HashSet<Value> = values.iter().copied().collect();
     loop {

@@ -177,8 +177,7 @@ fn by_brute_force(history: &[Operation]) -> bool {
     go_on(history, None)
 }
 
-/// A tiny history, right by its making (each takes effect at a moment of its own) or with an answer
-/// changed.
+/// Generates a tiny history that is linearizable by construction, then sometimes alters one reply.
 fn tiny(rng: &mut Rng) -> Vec<Operation> {
     let count = 1 + rng.below(7);
     let mut moments: Vec<u64> = (0..count).map(|_| rng.below(20)).collect();
@@ -193,7 +192,7 @@ fn tiny(rng: &mut Rng) -> Vec<Operation> {
             _ => swap(at, state, value, invoked, returned),
         };
         let unanswered = rng.once_in(4);
-        // Of one without an answer nobody knows whether it happened.
+        // An unanswered operation may or may not have taken effect.
         if !(unanswered && rng.once_in(2)) {
             state = operation.wrote.or(state);
         }
@@ -224,7 +223,7 @@ fn tiny_histories_are_judged_as_by_trying_every_order() {
             Ok(()) => assert!(wanted, "CAIRN_SEED={seed}: {history:#?} has no order"),
             Err(violation) => {
                 assert!(!wanted, "CAIRN_SEED={seed}: {history:#?} has an order");
-                // What is shown must be wrong by itself.
+                // The shrunk history must itself be non-linearizable.
                 assert!(!by_brute_force(&violation.least), "CAIRN_SEED={seed}: {violation}");
             }
         }
@@ -239,7 +238,7 @@ fn long(rng: &mut Rng, clients: u64, count: u64) -> Vec<Operation> {
     for value in 1..=count {
         let client = rng.below(clients);
         let invoked = free_at[client as usize] + 1 + rng.below(20);
-        // Once in a while nobody answers for a long time, as in a partition.
+        // Occasionally a reply takes very long, as in a partition.
         let took = if rng.once_in(200) { 2000 } else { 10 + rng.below(50) };
         free_at[client as usize] = invoked + took;
         planned.push((invoked + rng.below(took), invoked, invoked + took, client, value));
@@ -265,7 +264,7 @@ fn long(rng: &mut Rng, clients: u64, count: u64) -> Vec<Operation> {
     operations.collect()
 }
 
-/// That one read is wrong among thousands is found, and shown by a handful.
+/// One stale read among thousands of operations is found, and shrunk to a handful.
 #[test]
 fn long_histories_are_judged_fast_and_shown_short() {
     let seed = seeds(1)[0];

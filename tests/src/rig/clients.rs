@@ -1,4 +1,4 @@
-//! Clients that write unique values and read, at every node, and keep what they did and saw.
+//! Clients that read and write unique values on all nodes, and record a history.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,34 +12,34 @@ use crate::rng::Rng;
 
 /// How many keys are in use at a time.
 const KEYS: u64 = 6;
-/// After so long others are, so that no key's history grows without bound.
+/// Keys rotate at this interval, to bound each key's history.
 const KEYS_FOR: Duration = Duration::from_secs(2);
-/// A client waits up to so long between two operations: the machine is to be busy, not full.
-/// The nodes of a test are slower than those of the benchmark, and share it with other tests.
+/// Maximum think time, so as not to saturate the machine. Test builds are slower than benchmark
+/// builds, and share the machine with other tests.
 const PAUSE_US: u64 = if cfg!(debug_assertions) { 24_000 } else { 6000 };
-/// How long a client waits for an answer. Every third waits longer than a node tries for.
+/// Reply timeouts. Every third client waits longer than a node retries.
 const PATIENCE: [Duration; 3] =
     [Duration::from_secs(12), Duration::from_secs(3), Duration::from_secs(3)];
 
 /// An operation, and the node it was sent to.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
-    /// What was done and seen; times are nanoseconds since the clients began.
+    /// The operation, with times in nanoseconds since the clients started.
     pub operation: Operation,
-    /// Where it was sent.
+    /// The node it was sent to.
     pub node: usize,
 }
 
-/// What clients did, and how it ended.
+/// The clients' recorded operations and failures.
 #[derive(Clone, Debug, Default)]
 pub struct Recorded {
-    /// All that may have taken effect, and reads that were answered.
+    /// Writes that may have taken effect, and answered reads.
     pub records: Vec<Record>,
     /// Answered with an error.
     pub failed: u64,
     /// Not answered at all.
     pub unknown: u64,
-    /// The first error answers, for people.
+    /// The first distinct error replies.
     pub errors: Vec<String>,
 }
 
@@ -59,7 +59,7 @@ impl Recorded {
         }
     }
 
-    /// All operations, for the judge.
+    /// Returns all operations, for the checker.
     pub fn history(&self) -> Vec<Operation> {
         self.records.iter().map(|record| record.operation).collect()
     }
@@ -84,7 +84,6 @@ pub fn gap(acknowledged: &[u64], from: u64, until: u64) -> Duration {
     Duration::from_nanos(longest.unwrap_or(0).max(open))
 }
 
-/// What all clients share.
 struct Shared {
     addresses: Mutex<Vec<SocketAddr>>,
     start: Instant,
@@ -106,14 +105,14 @@ impl Shared {
     }
 }
 
-/// Clients at work.
+/// Running clients.
 pub struct Clients {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Recorded>>,
 }
 
 impl Clients {
-    /// Starts `count` of them; each is mostly at one of the nodes.
+    /// Starts `count` clients, each with a preferred node.
     pub fn start(addresses: Vec<SocketAddr>, count: usize, seed: u64) -> Clients {
         let shared = Arc::new(Shared {
             addresses: Mutex::new(addresses),
@@ -134,16 +133,16 @@ impl Clients {
         self.shared.now()
     }
 
-    /// One more node to go to.
+    /// Adds a node for clients to use.
     pub fn add(&self, address: SocketAddr) {
         self.shared.addresses.lock().expect("no client panics").push(address);
     }
 
-    /// Stops them, then reads every key that was ever written once more: what is lost shows here
-    /// at the latest. To be called when all nodes are well.
+    /// Stops the clients, then reads every key through every node to expose lost writes. All nodes
+    /// must be healthy.
     ///
     /// # Errors
-    /// A key cannot be read.
+    /// If a key cannot be read.
     pub fn finish(mut self) -> Result<Recorded, String> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut all = Recorded::default();
@@ -177,7 +176,7 @@ impl Drop for Clients {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A panic of one has been told already.
+            // Any panic has already been printed.
             let _ = thread.join();
         }
     }
@@ -187,7 +186,7 @@ fn name(key: u64) -> String {
     format!("key:{key}")
 }
 
-/// What a GET was answered; None: an error.
+/// Parses a GET reply; `None` for an error.
 fn state(reply: &Reply) -> Option<State> {
     if reply.is_error() {
         return None;
@@ -201,7 +200,7 @@ struct Client {
     rng: Rng,
     recorded: Recorded,
     conn: Option<Conn>,
-    /// Where the connection leads.
+    /// The node that `conn` is connected to.
     node: usize,
 }
 
@@ -230,10 +229,11 @@ impl Client {
         self.recorded
     }
 
-    /// To its home node mostly, else to any. Somebody stays at each, for whoever comes to one that is
-    /// cut off waits there: were they all to, a gap in writes would say nothing of the others.
+    /// Connects to the preferred node or a random one. One client is pinned to each node: otherwise
+    /// all could get stuck on a partitioned node, and a write gap would say nothing about the
+    /// others.
     fn connect(&mut self) -> bool {
-        // A pool of connections looks too whether the server has said farewell.
+        // Check for a closed connection, as a connection pool would.
         if self.conn.as_ref().is_some_and(|conn| !conn.is_closed()) && !self.rng.once_in(300) {
             return true;
         }
@@ -242,7 +242,7 @@ impl Client {
         let home = self.id as usize % nodes;
         self.node = if at_home { home } else { self.rng.below(nodes as u64) as usize };
         let address = self.shared.address(self.node);
-        // Who cannot be reached at all is not waited for as long as an answer.
+        // The connect timeout is shorter than the reply timeout.
         let conn = Conn::open_within(address, Duration::from_secs(1));
         let patience = PATIENCE[self.id as usize % PATIENCE.len()];
         self.conn = conn.ok().filter(|c| c.stream().set_read_timeout(Some(patience)).is_ok());
@@ -267,7 +267,7 @@ impl Client {
             Ok(reply) if reply.is_error() => {
                 self.recorded.failed += 1;
                 let text = reply.text();
-                // It says that it was not executed; anything else says nothing of that.
+                // Only CLUSTERDOWN guarantees that the command was not executed.
                 let end = if text.starts_with("CLUSTERDOWN") { End::Refused } else { End::Open };
                 self.recorded.note(text);
                 end
@@ -308,7 +308,7 @@ impl Client {
         }
     }
 
-    /// SET with GET: a write that tells what it replaced.
+    /// SET with GET, which returns the previous value.
     fn swap(&mut self, key: u64) {
         let (value, invoked) = (self.shared.value(), self.shared.now());
         let end = self.call(&["SET", &name(key), &value.to_string(), "GET"]);
@@ -338,7 +338,7 @@ impl Client {
         let end = self.call(&["EXEC"]);
         let operation = Operation::swap(self.id, key, (saw, value), invoked, self.shared.now());
         match end {
-            // Something came between.
+            // A concurrent write aborted the transaction.
             End::Answered(reply) if reply.is_null() => {}
             // A full node refuses the write inside the reply of EXEC.
             End::Answered(reply) if reply.items()[0].is_error() => {

@@ -1,5 +1,5 @@
-//! Asks every node again and again which shard has which slots, and notes the first thing that cannot be: an
-//! epoch of the map that two nodes tell differently, or in which a slot or a database belongs to nobody or to two.
+//! Polls every node's shard map, and records the first inconsistency: two nodes disagree about a
+//! revision, or a slot or database does not have exactly one owner.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,19 +12,18 @@ use serde_json::Value;
 
 use crate::resp::Conn;
 
-/// Between two questions to a node. A question has the nodes tell each other how they stand, which they do by
-/// themselves every 200 ms: it is to change little.
+/// Poll interval per node. A poll triggers a status exchange, which nodes otherwise do every 200
+/// ms, so it should not be much more frequent.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a node may take to answer before it is asked on a new connection.
+/// Reply timeout, after which the watcher reconnects.
 const ANSWER: Duration = Duration::from_secs(1);
-/// Slots of database 0, and the databases that lie whole on a shard.
+/// Slots of database 0, and the number of databases that are each on a single shard.
 const SLOTS: usize = 16384;
 const DATABASES: usize = 15;
 
 /// The shard of each slot, and then of each database from 1 on.
 type Owners = Vec<u64>;
 
-/// What was heard so far.
 #[derive(Default)]
 struct Heard {
     /// By revision.
@@ -33,7 +32,8 @@ struct Heard {
 }
 
 impl Heard {
-    /// Takes note of what a node says. `newest` is the last revision that it has told since it was started.
+    /// Records and checks a node's map. `newest` is the highest revision it has reported since it
+    /// started.
     fn hear(&mut self, node: usize, layout: &Value, newest: &mut u64) -> Result<(), String> {
         let revision = layout["revision"].as_u64().ok_or("a map without a revision")?;
         let owners = owners_of(layout).map_err(|why| format!("at epoch {revision} {why}"))?;
@@ -52,7 +52,7 @@ impl Heard {
     }
 }
 
-/// Who has what, going by the status of a cluster.
+/// Extracts the owners from a cluster status.
 fn owners_of(layout: &Value) -> Result<Owners, String> {
     let mut owners = vec![None; SLOTS + DATABASES];
     for shard in layout["shards"].as_array().into_iter().flatten() {
@@ -84,7 +84,7 @@ pub struct MapWatch {
 }
 
 impl MapWatch {
-    /// Whether it watches nobody.
+    /// Whether no node is watched.
     pub fn is_idle(&self) -> bool {
         self.threads.is_empty()
     }
@@ -113,10 +113,10 @@ impl MapWatch {
         }));
     }
 
-    /// How many epochs were told.
+    /// Returns the number of map revisions seen.
     ///
     /// # Errors
-    /// The first thing that was wrong with them.
+    /// The first inconsistency.
     pub fn judge(&self) -> Result<usize, String> {
         let heard = self.heard.lock().expect("no watcher panics");
         heard.wrong.clone().map_or(Ok(heard.maps.len()), Err)
@@ -127,13 +127,13 @@ impl Drop for MapWatch {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A panic of one has been told already.
+            // Any panic has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// How the data lie, as a node knows it; None: it does not say.
+/// Returns a node's CAIRN.CLUSTER STATUS, or `None` on failure.
 pub fn ask(conn: &mut Conn) -> Option<Value> {
     let reply = conn.call(&["CAIRN.CLUSTER", "STATUS"]).ok()?;
     serde_json::from_slice(reply.bytes()?).ok()

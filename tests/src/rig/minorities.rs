@@ -4,25 +4,24 @@ use std::time::Duration;
 
 use super::clients::Record;
 
-/// For so long after it was cut off a leader may answer reads by right of its lease, with some room
-/// for threads that wait for a processor.
+/// How long a partitioned leader may still serve lease reads, with slack for scheduling delays.
 const LEASE: Duration = Duration::from_millis(600);
 
 /// A time in which some nodes could not reach a majority.
 pub struct Minority {
-    /// They.
+    /// The nodes in the minority.
     pub nodes: Vec<usize>,
-    /// In nanoseconds since the clients began.
+    /// Start, in nanoseconds since the clients started.
     pub from: u64,
-    /// The same.
+    /// End, in the same unit.
     pub until: u64,
 }
 
-/// Nothing that a minority was asked may be acknowledged. That it was asked to write at all is
-/// demanded too, unless there was no time for it.
+/// Checks that no minority acknowledged anything, and that some write was attempted there unless
+/// the partitions were too short.
 ///
 /// # Errors
-/// What was acknowledged.
+/// The acknowledged operation, or the lack of attempts.
 pub fn judge_minorities(minorities: &[Minority], records: &[Record]) -> Result<(), String> {
     let mut asked = 0;
     for minority in minorities {

@@ -1,13 +1,14 @@
-//! Real processes under fault: nodes in namespaces of their own, a switch between them that loses
-//! what it is told to, clients at all of them, and a judge of what the clients saw.
+//! Fault injection with real processes: nodes in separate network namespaces, a programmable switch
+//! between them, clients on all nodes, and checkers.
 //!
-//! [`namespaces`] makes the networks, [`switch`] carries what peers send, [`clients`] write, read
-//! and remember, [`faults`] are what is done to the nodes meanwhile, [`scene`] holds it together and
-//! judges: every history linearizable, nothing acknowledged lost, nothing acknowledged by a minority,
-//! all replicas alike in the end. Where the data are spread, [`map_watch`] sees to it that each slot has one
-//! owner at every epoch, and [`spread`] says what the pools must hold.
+//! [`namespaces`] creates the networks, [`switch`] forwards peer traffic, [`clients`] record a
+//! history, and [`faults`] are injected meanwhile. [`scene`] ties these together and checks that
+//! the history is linearizable, no acknowledged write is lost, no minority acknowledges anything,
+//! and replicas converge. With several shards, [`map_watch`] checks that each slot has one owner in
+//! every map revision, and [`spread`] checks the pools.
 //!
-//! [`tenants`] is a rig of its own, on loopback: it holds indexes, databases and artifacts against a model.
+//! [`tenants`] is a separate rig on loopback, which checks indexes, databases and artifacts against
+//! a model.
 
 pub mod clients;
 pub mod faults;

@@ -1,9 +1,8 @@
-//! A network of a cluster's own: a namespace for each node, and two ways out of it.
+//! A cluster's private network: one namespace per node, with two veth pairs.
 //!
-//! Its peers a node reaches by one pair of virtual interfaces, whose other end lies in a second
-//! namespace that has the addresses of all its peers: there the [`Switch`](super::switch) takes
-//! what is for them and decides what becomes of it. Clients come by another pair, from the machine's
-//! own namespace, so that peers can be cut off from each other and still be reached.
+//! The peer pair ends in a second namespace that has the addresses of all the node's peers, where
+//! the [`Switch`](super::switch) intercepts their traffic. The client pair ends in the host's
+//! namespace, so that partitioned nodes stay reachable by clients.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -24,7 +23,7 @@ pub const PEER_PORT: u16 = 16379;
 #[derive(Debug)]
 pub struct Namespaces {
     nodes: usize,
-    /// What tells those of one process and cluster from others'.
+    /// A prefix unique to this process and cluster.
     name: String,
     /// The second byte of the addresses that clients use.
     net: u8,
@@ -33,10 +32,10 @@ pub struct Namespaces {
 }
 
 impl Namespaces {
-    /// Makes them.
+    /// Creates the namespaces.
     ///
     /// # Errors
-    /// What `ip` said; only root can, and not in every container.
+    /// If `ip` fails. It needs root, and does not work in every container.
     pub fn new(nodes: usize) -> Result<Namespaces, String> {
         remove_left_over();
         let pid = std::process::id();
@@ -74,7 +73,7 @@ impl Namespaces {
         ip(&format!("-n {switch} link set switch up"))
     }
 
-    /// How many nodes there is room for.
+    /// Returns the maximum number of nodes.
     pub fn nodes(&self) -> usize {
         self.nodes
     }
@@ -88,27 +87,27 @@ impl Namespaces {
         format!("{}-switch{at}", self.name)
     }
 
-    /// The end of the clients' way to a node that lies in the machine's own namespace.
+    /// Returns the host-side interface of a node's client link.
     fn link(&self, at: usize) -> String {
         format!("cairn{}-{at}", self.net)
     }
 
-    /// Where clients reach a node.
+    /// Returns a node's client address.
     pub fn client_address(&self, at: usize) -> SocketAddr {
         SocketAddr::from(([10, self.net, at as u8, 2], CLIENT_PORT))
     }
 
-    /// Takes the way of clients to a node away, or gives it back.
+    /// Brings a node's client link up or down.
     pub fn reach(&self, at: usize, reachable: bool) {
         let state = if reachable { "up" } else { "down" };
         // The node's end: the addresses of the other one stay.
         ip(&format!("-n {} link set client {state}", self.node(at))).expect("a link of ours");
     }
 
-    /// A socket on the switch's end of a node's way to its peers, with the address of one of them.
+    /// Binds a socket to a peer's address, on the switch's side of a node's peer link.
     ///
     /// # Errors
-    /// The address is taken.
+    /// If the address is in use.
     pub fn socket(&self, at: usize, address: SocketAddr) -> std::io::Result<UdpSocket> {
         let namespace = File::open(format!("/run/netns/{}", self.switch(at)))?;
         // A socket stays in the namespace of the thread that made it.
@@ -123,7 +122,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         for at in 0..self.nodes {
-            // A namespace goes some time after its name, and what leads into it with it.
+            // A namespace and its links are destroyed asynchronously, so delete the link first.
             let _ = ip(&format!("link del {}", self.link(at)));
             for name in [self.node(at), self.switch(at)] {
                 // Some may never have been made.

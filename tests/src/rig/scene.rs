@@ -1,4 +1,4 @@
-//! A cluster, its network, its clients, and what is made of them in the end.
+//! A cluster with its network and clients, and the final checks.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -24,38 +24,38 @@ use crate::resp::{Conn, Reply};
 use crate::rng::Rng;
 use crate::scratch::{Medium, Scratch};
 
-/// How long a cluster may take until all is well again after a fault.
+/// Time allowed for recovery after a fault.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A cluster of several shards is at rest when none of them has been given another place for so long.
+/// A sharded cluster is stable once its placement has not changed for this long.
 const CALM: Duration = Duration::from_secs(3);
-/// How long it may take until then: replicas move one after the other.
+/// Timeout for becoming stable. Replicas move one at a time.
 const REST: Duration = Duration::from_secs(120);
-/// What was applied is committed to the pools after so long at most.
+/// Maximum delay until applied entries are checkpointed.
 const COMMITTED: Duration = Duration::from_millis(1500);
-/// Clients at work; two at each of three nodes.
+/// Two clients for each of three nodes.
 const CLIENTS: usize = 6;
-/// Entries that a follower may lack and still count as being there.
+/// Maximum lag, in entries, of a caught-up follower.
 const LAG: i64 = 2000;
 
-/// How a scene begins.
+/// The initial configuration of a scenario.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// What random choices follow from.
+    /// The random seed.
     pub seed: u64,
-    /// Nodes at first.
+    /// Initial number of nodes.
     pub nodes: usize,
     /// Nodes that may be added.
     pub spare: usize,
-    /// Where their data lies.
+    /// The storage for the nodes' data.
     pub medium: Medium,
-    /// How large an ext4 of its own, in a file there, each node has.
+    /// Size of each node's private ext4 image, if any.
     pub disk_mib: Option<u64>,
 }
 
-/// What a scene came to.
+/// The results of a scenario.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Operations that were judged.
+    /// Number of operations checked.
     pub operations: usize,
     /// Reads that followers answered meanwhile, as the nodes count them since their last start.
     pub follower_reads: u64,
@@ -65,14 +65,14 @@ pub struct Report {
     pub unknown: u64,
     /// The longest time without an acknowledged write around each fault.
     pub gaps: Vec<Duration>,
-    /// Answers that were errors, some of them.
+    /// A sample of the error replies.
     pub errors: Vec<String>,
-    /// What else is worth telling.
+    /// Other observations.
     pub notes: Vec<String>,
 }
 
 impl Report {
-    /// Takes in what another scene came to.
+    /// Merges another scenario's results.
     pub fn add(&mut self, other: Report) {
         self.operations += other.operations;
         self.follower_reads += other.follower_reads;
@@ -89,13 +89,13 @@ impl Report {
 pub struct Status {
     /// Its own id.
     pub node: String,
-    /// Does it lead?
+    /// Whether it is the leader.
     pub leads: bool,
-    /// Who does, as far as it knows; empty: it does not.
+    /// The leader's id; empty if unknown.
     pub leader: String,
     /// The term it is in.
     pub term: i64,
-    /// Of the members: address, whether it votes, how many entries it lacks (-1: not known).
+    /// Each member's address, voter status, and lag in entries (-1 if unknown).
     pub members: Vec<(String, bool, i64)>,
 }
 
@@ -107,7 +107,7 @@ pub struct Scene {
     watch: MapWatch,
     /// The nodes.
     pub cluster: Cluster,
-    /// The wire between them.
+    /// The switch between the nodes.
     pub switch: Switch,
     namespaces: Arc<Namespaces>,
     disks: Vec<Mounted>,
@@ -173,10 +173,11 @@ impl Scene {
         self.pause_for(300..301);
     }
 
-    /// Stops the clients, whose keys a rollback or a flush would change. The judge starts new ones on empty data.
+    /// Stops the clients, whose keys a rollback or a flush would change. The final check starts new
+    /// ones on empty data.
     ///
     /// # Panics
-    /// What they have seen so far is wrong.
+    /// If their history so far fails the checks.
     pub fn stop_load(&mut self) {
         let Some((clients, queues)) = self.clients.take().zip(self.queues.take()) else { return };
         queues.finish().expect("each element went to one client");
@@ -188,7 +189,7 @@ impl Scene {
         self.scratch.path().join(format!("node-{at}"))
     }
 
-    /// The command line of a node of a cluster that `expect` nodes begin.
+    /// Returns a node's options in a cluster bootstrapped by `expect` nodes.
     pub fn options(&self, at: usize, expect: usize) -> NodeOptions {
         let join: Vec<String> = (0..expect).map(|other| peer_address(other).to_string()).collect();
         NodeOptions::new(&self.dir(at))
@@ -205,12 +206,13 @@ impl Scene {
             .reached_at(self.address(at))
     }
 
-    /// Where clients reach a node.
+    /// Returns a node's client address.
     pub fn address(&self, at: usize) -> SocketAddr {
         self.namespaces.client_address(at)
     }
 
-    /// Starts `count` more nodes at once, and has clients go there too. `expect` nodes began the cluster.
+    /// Starts `count` more nodes at once, and adds them to the clients. `expect` nodes bootstrapped
+    /// the cluster.
     pub fn join(&mut self, count: usize, expect: usize) {
         let there = self.cluster.nodes.len();
         for at in there..there + count {
@@ -220,26 +222,26 @@ impl Scene {
         for at in there..there + count {
             self.clients().add(self.address(at));
             self.queues.iter().for_each(|queues| queues.add(self.address(at)));
-            // A cluster that is watched is judged by its map, and one with a single shard has none.
+            // A watched cluster is checked against its map, which a single-shard cluster lacks.
             if !self.watch.is_idle() {
                 self.watch.add(self.address(at));
             }
         }
     }
 
-    /// Writes keys that stay as they are, so that shards have something to move; the judge counts them.
+    /// Writes static keys, so that shards have data to migrate. The final check verifies them.
     ///
     /// # Panics
-    /// One is refused.
+    /// If a write is refused.
     pub fn load(&mut self, keys: u64) {
         self.ballast = Ballast { keys };
         self.ballast.write(self.address(self.leader())).expect("there is room for them");
     }
 
-    /// Has the cluster do something with its shards, and watches the map of them from now on.
+    /// Runs a CAIRN.CLUSTER subcommand, and starts watching the shard map.
     ///
     /// # Panics
-    /// It refuses.
+    /// If the command fails.
     pub fn order(&mut self, words: &[&str]) {
         if self.watch.is_idle() {
             (0..self.cluster.nodes.len()).for_each(|at| self.watch.add(self.address(at)));
@@ -248,24 +250,24 @@ impl Scene {
         call_ok(self.address(self.leader()), &words);
     }
 
-    /// How the data lie over shards and nodes, as a node knows it; None: it does not say.
+    /// Returns a node's view of the shard placement, or `None` on failure.
     pub fn layout(&self, at: usize) -> Option<Value> {
         map_watch::ask(&mut Conn::open_within(self.address(at), Duration::from_secs(2)).ok()?)
     }
 
-    /// Whether keys or replicas are on their way.
+    /// Whether keys are migrating or replicas are moving.
     pub fn is_moving(&self) -> bool {
         let layout = self.layout(self.leader());
         layout.is_none_or(|layout| spread::is_settled(&layout).is_err())
     }
 
-    /// The replicas that are on their way.
+    /// Returns the replica moves in progress.
     pub fn moving_replicas(&self) -> Vec<Moving> {
         let layout = self.layout(self.leader());
         layout.map(|layout| spread::moving_replicas(&layout)).unwrap_or_default()
     }
 
-    /// The node of that number, if it is up.
+    /// Returns the index of the running node with this id.
     pub fn node_of(&self, id: &str) -> Option<usize> {
         self.up().into_iter().find(|at| self.status(*at).is_some_and(|status| status.node == id))
     }
@@ -274,7 +276,7 @@ impl Scene {
         self.clients.as_ref().expect("they are at work until the end")
     }
 
-    /// Takes the way of clients to a node away, or gives it back.
+    /// Brings a node's client link up or down.
     pub fn reach(&self, at: usize, reachable: bool) {
         self.namespaces.reach(at, reachable);
     }
@@ -284,7 +286,7 @@ impl Scene {
         (0..self.cluster.nodes.len()).filter(|at| self.cluster.nodes[*at].is_some()).collect()
     }
 
-    /// How a node sees its group; None: it does not say.
+    /// Returns a node's Raft status, or `None` on failure.
     pub fn status(&self, at: usize) -> Option<Status> {
         let mut conn = Conn::open_within(self.address(at), Duration::from_millis(500)).ok()?;
         let reply = conn.call(&["CAIRN.RAFT", "STATUS"]).ok()?;
@@ -302,10 +304,10 @@ impl Scene {
         })
     }
 
-    /// The node that leads in the newest term, once there is one.
+    /// Waits for a leader, and returns the one with the highest term.
     ///
     /// # Panics
-    /// When nobody does for a long time.
+    /// On timeout.
     pub fn leader(&self) -> usize {
         let start = Instant::now();
         loop {
@@ -326,10 +328,10 @@ impl Scene {
         *self.rng.pick(&others)
     }
 
-    /// Waits until all nodes follow one leader, vote, have what it has, and take writes.
+    /// Waits until all nodes are caught-up voters with the same leader, and accept writes.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// On timeout.
     pub fn steady(&mut self) {
         let start = Instant::now();
         let mut last = String::new();
@@ -374,20 +376,20 @@ impl Scene {
         Ok(())
     }
 
-    /// Waits for a time between two numbers of milliseconds.
+    /// Sleeps for a random number of milliseconds in the range.
     pub fn pause_for(&mut self, ms: std::ops::Range<u64>) {
         let ms = ms.start + self.rng.below(ms.end - ms.start);
         std::thread::sleep(Duration::from_millis(ms));
     }
 
-    /// Does something, and counts the longest time without an acknowledged write around it.
+    /// Runs `act`, and measures the longest gap between acknowledged writes around it.
     pub fn measured(&mut self, act: impl FnOnce(&mut Scene)) {
         let from = self.clients().now();
         act(self);
         self.spans.push((from, self.clients().now()));
     }
 
-    /// Waits while `nodes` cannot reach a majority: what they acknowledge meanwhile is an error.
+    /// Runs `wait` while `nodes` cannot reach a majority. They must acknowledge nothing meanwhile.
     pub fn in_minority(&mut self, nodes: &[usize], wait: impl FnOnce(&mut Scene)) {
         let from = self.clients().now();
         wait(self);
@@ -395,7 +397,7 @@ impl Scene {
         self.minorities.push(Minority { nodes: nodes.to_vec(), from, until });
     }
 
-    /// Something worth telling with the result.
+    /// Adds a note to the report.
     pub fn note(&mut self, text: String) {
         self.notes.push(text);
     }
@@ -415,11 +417,11 @@ impl Scene {
         Conn::open_within(self.address(at), Duration::from_secs(30))?.call(args)
     }
 
-    /// Heals everything, waits until all is well, stops the clients and judges what they saw and
-    /// what the nodes hold. Stops the nodes.
+    /// Heals all faults and waits for recovery. Then stops the clients and nodes, and checks the
+    /// history and the data.
     ///
     /// # Errors
-    /// What is wrong.
+    /// The first failed check.
     pub fn judge(mut self) -> Result<Report, String> {
         self.switch.heal();
         self.steady();
@@ -470,11 +472,11 @@ impl Scene {
         })
     }
 
-    /// Waits until the cluster has come to rest by itself: all lies where it is to be, and nothing has been
-    /// given another place for a while.
+    /// Waits until all keys and replicas are in place, and the placement has been stable for a
+    /// while.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// On timeout.
     pub fn come_to_rest(&self) {
         let (start, mut before, mut since) = (Instant::now(), Vec::new(), Instant::now());
         while since.elapsed() < CALM {
@@ -490,7 +492,7 @@ impl Scene {
         }
     }
 
-    /// Ends all nodes at a moment of rest, and judges what clients were told last and what the pools hold.
+    /// Waits until the cluster is stable, checks the keys, kills all nodes and checks their pools.
     fn judge_shards(&mut self) -> Result<(), String> {
         self.come_to_rest();
         let keys = spread::ask_all(&self.cluster.addresses(), self.ballast)?;

@@ -1,5 +1,5 @@
-//! Data over several shards, as the judge sees them: keys that never change beside those of the clients, when
-//! nothing moves any more, and what the pools must hold then.
+//! Checks for sharded clusters: static keys, convergence of the placement, and the final contents
+//! of the pools.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,17 +15,16 @@ use serde_json::Value;
 use crate::pools;
 use crate::resp::{Conn, Reply};
 
-/// What each of the keys that never change holds, about.
+/// Approximate value size of a static key.
 const VALUE_BYTES: usize = 1000;
 /// How many of them are written or read at once.
 const PIPELINE: u64 = 500;
-/// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Keys that are written once, so that shards have something to move.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ballast {
-    /// How many there are.
+    /// The number of keys.
     pub keys: u64,
 }
 
@@ -42,8 +41,8 @@ impl Ballast {
         format!("{key}:{}", "v".repeat(VALUE_BYTES))
     }
 
-    /// Asks for all of them; `check` is told of each reply. Whoever leads may change meanwhile, and close the
-    /// connection: then the same are asked for again, which changes nothing.
+    /// Reads or writes all keys, passing each reply to `check`. A failover may close the
+    /// connection; the requests are idempotent, and are retried.
     fn ask(
         self,
         address: SocketAddr,
@@ -68,10 +67,10 @@ impl Ballast {
         Ok(())
     }
 
-    /// Writes them through a node.
+    /// Writes the keys through a node.
     ///
     /// # Errors
-    /// One is refused.
+    /// If a write is refused.
     pub fn write(self, address: SocketAddr) -> Result<(), String> {
         self.ask(address, true, |key, reply| match reply.text() == "OK" {
             true => Ok(()),
@@ -79,10 +78,10 @@ impl Ballast {
         })
     }
 
-    /// Reads them through a node.
+    /// Reads the keys through a node.
     ///
     /// # Errors
-    /// One is not what was written.
+    /// If a value differs.
     fn check(self, address: SocketAddr) -> Result<(), String> {
         self.ask(address, false, |key, reply| match reply.text() == Ballast::value(key) {
             true => Ok(()),
@@ -91,14 +90,14 @@ impl Ballast {
     }
 }
 
-/// A replica that is on its way.
+/// A replica move in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moving {
     /// The number of the shard.
     pub shard: u64,
     /// The node that sends it.
     pub source: Option<String>,
-    /// The node that is to have it and has it not yet, or that has it and is not to.
+    /// The node that is gaining or losing the replica.
     pub target: String,
 }
 
@@ -111,7 +110,7 @@ fn shards(layout: &Value) -> impl Iterator<Item = &Value> {
     layout["shards"].as_array().into_iter().flatten().skip(1)
 }
 
-/// The replicas that are not yet where they are to be.
+/// Returns the replicas that differ from the target placement.
 pub fn moving_replicas(layout: &Value) -> Vec<Moving> {
     let moving = shards(layout).flat_map(|shard| {
         let (nodes, voters) = (names(&shard["nodes"]), names(&shard["voters"]));
@@ -125,10 +124,10 @@ pub fn moving_replicas(layout: &Value) -> Vec<Moving> {
     moving.collect()
 }
 
-/// Whether all lies where it is to be.
+/// Checks that all keys and replicas are in place.
 ///
 /// # Errors
-/// What does not.
+/// Describes the first that is not.
 pub fn is_settled(layout: &Value) -> Result<(), String> {
     if layout["is_moving"] != false {
         return Err("keys have yet to move".to_owned());
@@ -143,12 +142,12 @@ pub fn is_settled(layout: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Where the replicas of all shards are to be: it changes for as long as the cluster evens them out.
+/// Returns the target placement of all replicas, which changes during rebalancing.
 pub fn places(layout: &Value) -> Vec<Value> {
     shards(layout).map(|shard| shard["nodes"].clone()).collect()
 }
 
-/// For each shard that has keys one that it has.
+/// Returns one key for each shard that owns slots.
 pub fn key_of_each(layout: &Value) -> Vec<String> {
     let key_in = |shard: &Value| {
         let run = &shard["slots"][0];
@@ -159,14 +158,13 @@ pub fn key_of_each(layout: &Value) -> Vec<String> {
     layout["shards"].as_array().into_iter().flatten().filter_map(key_in).collect()
 }
 
-/// A node that has stopped: its number, and where its data lie.
+/// A stopped node's id and data directory.
 pub type Stopped = (NodeId, PathBuf);
 
-/// What clients are told before the nodes are stopped: the ballast is there through each of them, and all say
-/// how many keys there are, which is returned.
+/// Checks the static keys through every node, and returns the DBSIZE that all report.
 ///
 /// # Errors
-/// A key is lost, or two nodes count differently.
+/// If a key is lost, or two nodes report different counts.
 pub fn ask_all(nodes: &[SocketAddr], ballast: Ballast) -> Result<i64, String> {
     let mut counts = BTreeSet::new();
     for node in nodes {
@@ -181,15 +179,15 @@ pub fn ask_all(nodes: &[SocketAddr], ballast: Ballast) -> Result<i64, String> {
     }
 }
 
-/// Judges what stopped nodes hold: the replicas of each shard lie on the nodes that the map names and are alike,
-/// each slot and each database is in the shard that the map names and in no other, and so is each key. There
-/// must be `keys` of them in database 0.
+/// Checks the pools of stopped nodes. Each shard's replicas must be equal and placed as the map
+/// says. Each slot, database and key must be only in the shard that owns it. Database 0 must have
+/// `keys` keys.
 ///
 /// # Errors
-/// What is wrong.
+/// The first failed check.
 ///
 /// # Panics
-/// Replicas differ.
+/// If replicas differ.
 pub fn judge_pools(nodes: &[Stopped], keys: i64) -> Result<(), String> {
     let first: Vec<PathBuf> = nodes.iter().map(|(_, dir)| pools::path_of(dir, 0)).collect();
     pools::assert_alike(&first);

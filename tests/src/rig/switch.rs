@@ -1,11 +1,10 @@
-//! The wire between peers, in user space: each datagram is lost, delayed, doubled or carried, as the
-//! link it takes says.
+//! A user-space switch that drops, delays, duplicates or forwards datagrams between peers, as
+//! configured per link.
 //!
-//! What node a sends to node b's port arrives on the switch's side of a, at a socket with b's
-//! address, and leaves on the side of b from a socket with the address and port it came from; the
-//! answers go back through the same two. Neither node can tell. Between the ports of two nodes the
-//! two sockets are those that take what each sends to the other; for any other port of a node there
-//! is a [`Flow`].
+//! A datagram from node a to node b arrives on a's side of the switch at a socket with b's address.
+//! It leaves on b's side from a socket with its original source address and port. Replies take the
+//! same two sockets, so the switch is transparent. Traffic between two peer ports uses the two
+//! ingress sockets; any other source port gets a [`Flow`].
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
@@ -21,31 +20,30 @@ use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_send_bu
 use super::namespaces::{Namespaces, PEER_PORT, peer_address, peer_ip};
 use crate::rng::Rng;
 
-/// How often a thread that waits for datagrams looks whether it is to end.
+/// Interval at which receiving threads check for shutdown.
 const LOOK: Duration = Duration::from_millis(200);
-/// A flow without answers for so long is forgotten; a datagram makes it anew.
+/// A flow without replies for this long is dropped. The next datagram recreates it.
 const IDLE: Duration = Duration::from_secs(30);
 /// Less than this loses datagrams of a node's bursts.
 const BUFFER_BYTES: usize = 8 << 20;
 
-/// How long a datagram waits at most for those before it on a slow link.
+/// Maximum queueing delay on a slow link.
 const QUEUE: Duration = Duration::from_millis(100);
 
-/// What happens to datagrams from one node to another.
+/// The behaviour of a link in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// None arrives.
+    /// Drop all datagrams.
     pub cut: bool,
-    /// Of a thousand so many are lost.
+    /// Lost datagrams, per thousand.
     pub lost_in_1000: u64,
-    /// Of a thousand so many arrive twice.
+    /// Duplicated datagrams, per thousand.
     pub doubled_in_1000: u64,
-    /// Each takes so long ...
+    /// Minimum latency.
     pub delay: Duration,
-    /// ... and up to so much longer, each for itself: they overtake each other.
+    /// Maximum extra latency, drawn per datagram, which causes reordering.
     pub jitter: Duration,
-    /// Bytes a millisecond that it carries; 0: as many as come. What would have to wait for longer
-    /// than [`QUEUE`] is lost.
+    /// Bandwidth; 0 is unlimited. Datagrams that would queue for longer than [`QUEUE`] are dropped.
     pub bytes_per_ms: u32,
 }
 
@@ -57,7 +55,7 @@ pub struct Switch {
 
 struct Core {
     namespaces: Arc<Namespaces>,
-    /// What takes what one node sends to the port of another, by sender and receiver.
+    /// Ingress sockets, by sender and receiver.
     doors: HashMap<(usize, usize), Arc<UdpSocket>>,
     /// By sender and receiver.
     links: Mutex<HashMap<(usize, usize), Link>>,
@@ -69,7 +67,7 @@ struct Core {
     ended: AtomicBool,
 }
 
-/// A way out of the switch.
+/// An egress socket and its destination.
 #[derive(Clone)]
 struct Exit {
     socket: Arc<UdpSocket>,
@@ -78,7 +76,7 @@ struct Exit {
 
 impl Exit {
     fn send(&self, datagram: &[u8]) {
-        // Whoever should take it may be down: it is lost, as on a wire.
+        // If the receiver is down, the datagram is lost, as on a real network.
         let _ = self.socket.send_to(datagram, self.to);
     }
 }
@@ -110,11 +108,11 @@ impl Ord for Delayed {
 }
 
 impl Switch {
-    /// Carries everything between the nodes of `namespaces`; what is lost follows from `seed`, and
-    /// from what the nodes send.
+    /// Starts forwarding between the nodes of `namespaces`. Losses depend on `seed` and on the
+    /// traffic.
     ///
     /// # Errors
-    /// A socket could not be made.
+    /// If a socket cannot be created.
     pub fn start(namespaces: Arc<Namespaces>, seed: u64) -> std::io::Result<Switch> {
         let mut doors = HashMap::new();
         for (from, to) in pairs(namespaces.nodes()) {
@@ -163,7 +161,7 @@ impl Switch {
         (0..self.core.namespaces.nodes()).for_each(|other| self.set_both(at, other, cut));
     }
 
-    /// Everything arrives again.
+    /// Restores all links.
     pub fn heal(&self) {
         self.core.links.lock().expect("no thread panics").clear();
     }
@@ -194,7 +192,7 @@ fn socket(namespaces: &Namespaces, at: usize, address: SocketAddr) -> std::io::R
 }
 
 impl Core {
-    /// Carries what one node sends to the port of another, and what comes back.
+    /// Forwards datagrams from one node to another's peer port, and their replies.
     fn carry(self: Arc<Core>, (from, to): (usize, usize)) {
         let door = &self.doors[&(from, to)];
         let across = Exit { socket: Arc::clone(&self.doors[&(to, from)]), to: peer_address(to) };
@@ -220,15 +218,14 @@ impl Core {
             };
             self.pass((from, to), &flow.exit, &buffer[..len]);
         }
-        // The namespaces go with the last thread that knows them.
+        // Join the flows, whose threads keep the namespaces alive.
         for (_, flow) in flows {
             // It panics only where a test fails anyhow.
             let _ = flow.thread.join();
         }
     }
 
-    /// What `from`, as `back` says, sends to the port of `to` goes out there; what comes back is
-    /// carried by a thread of its own.
+    /// Creates a flow from the source port in `back` to `to`, with a thread that forwards replies.
     fn flow(self: &Arc<Core>, (from, to): (usize, usize), back: Exit) -> std::io::Result<Flow> {
         let address = SocketAddr::from((peer_ip(from), back.to.port()));
         let socket = Arc::new(socket(&self.namespaces, to, address)?);
@@ -251,7 +248,7 @@ impl Core {
         Ok(Flow { exit, thread })
     }
 
-    /// Waits for a datagram: None when the switch ends, `Some(None)` when it is time to look around.
+    /// Receives a datagram. Returns `None` on shutdown, and `Some(None)` on timeout.
     fn receive(
         &self,
         socket: &UdpSocket,
@@ -262,12 +259,12 @@ impl Core {
         }
         match socket.recv_from(buffer) {
             Ok(received) => Some(Some(received)),
-            // Nothing came, or one sent before was not taken by anybody.
+            // A timeout, or an error from an earlier undeliverable datagram.
             Err(_) => Some(None),
         }
     }
 
-    /// Has a datagram go the way that the link says.
+    /// Forwards a datagram according to the link's configuration.
     fn pass(&self, between: (usize, usize), exit: &Exit, datagram: &[u8]) {
         let link = self.links.lock().expect("no thread panics").get(&between).copied();
         let link = link.unwrap_or_default();
@@ -294,7 +291,8 @@ impl Core {
         self.more.notify_one();
     }
 
-    /// When a datagram has gone over a link of that speed; None: too many are before it.
+    /// Returns when a datagram finishes transmission at this bandwidth; `None` if the queue is
+    /// full.
     fn carried(&self, between: (usize, usize), bytes_per_ms: u32, len: usize) -> Option<Instant> {
         let now = Instant::now();
         if bytes_per_ms == 0 {
@@ -311,7 +309,7 @@ impl Core {
         Some(carried)
     }
 
-    /// Sends what was delayed when its time has come.
+    /// Sends delayed datagrams when they are due.
     fn send_delayed(&self) {
         let mut delayed = self.delayed.lock().expect("no thread panics");
         while !self.ended.load(Ordering::SeqCst) {
@@ -332,7 +330,7 @@ impl Core {
     }
 }
 
-/// What carries datagrams of one port of one node.
+/// Forwarding state for one source port of one node.
 struct Flow {
     exit: Exit,
     thread: JoinHandle<()>,

@@ -1,9 +1,9 @@
-//! A long run against a model: all types churn, keys expire, snapshots are taken, rolled back to and
-//! dropped, the node is killed every few seconds, and after each restart it must hold what was
-//! acknowledged, and of the rest a beginning.
+//! A soak test against a model. All types churn, keys expire, and snapshots are created, rolled
+//! back and dropped. The node is killed every few seconds, and must recover all acknowledged writes
+//! and a prefix of the others.
 //!
-//! `model` is what keys must hold, [`writer`] writes and says which states that allows, this file
-//! leads: rounds of load, an end to each (kill -9, an orderly stop, or just quiet), a check.
+//! `model` holds the expected state, and [`writer`] writes and tracks the allowed states. This file
+//! runs rounds of load, each ended by a kill, a graceful stop or a pause, and then checked.
 
 mod model;
 pub mod writer;
@@ -24,26 +24,26 @@ use crate::scratch::{Medium, Scratch, disk_bytes};
 const WRITERS: u64 = 4;
 /// Snapshots held at once.
 const SNAPSHOTS: usize = 5;
-/// What a node is given: several times what the writers' keys ever take.
+/// The node's memory limit: several times the writers' maximum data size.
 const MEMORY_BYTES: u64 = 1 << 30;
-/// What `--dir` may take beside twice the data: log segments, blocks that the commits under way
-/// still need, and what a rollback left that is not sorted yet.
+/// Disk usage allowed beyond twice the data: log segments, blocks that running checkpoints need,
+/// and unreclaimed blocks from rollbacks.
 const SPARE_BYTES: u64 = 512 << 20;
-/// Memory of the process's own that a run may never exceed.
+/// Limit on the process's anonymous memory.
 const ANONYMOUS_BYTES: u64 = 256 << 20;
-/// How long the sorting of what snapshots kept may take.
+/// Timeout for reclaiming snapshot space.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Milliseconds of the wall clock, by which keys expire.
-#[allow(clippy::disallowed_methods)] // The node's own time: deadlines are compared with it.
+#[allow(clippy::disallowed_methods)] // Expiry times use the node's wall clock.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// What a run did and took.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Summary {
-    /// Loads with a check behind each.
+    /// Rounds of load and checking.
     pub rounds: u64,
     /// Times that the node was killed.
     pub kills: u64,
@@ -53,15 +53,15 @@ pub struct Summary {
     pub taken: u64,
     /// Rollbacks done.
     pub rolled_back: u64,
-    /// Most bytes that the node's directory took.
+    /// Peak disk usage of the node's directory.
     pub disk_bytes_max: u64,
-    /// Most bytes of the pool in use.
+    /// Peak used bytes of the pool.
     pub used_bytes_max: u64,
-    /// Most bytes that were live.
+    /// Peak live bytes.
     pub live_bytes_max: u64,
-    /// Most bytes that snapshots kept beside them.
+    /// Peak bytes retained by snapshots.
     pub kept_bytes_max: u64,
-    /// Most bytes of the process beside the pool's pages.
+    /// Peak anonymous memory of the process.
     pub anonymous_bytes_max: u64,
 }
 
@@ -77,12 +77,12 @@ struct Taken {
 struct Sent {
     what: What,
     acknowledged: bool,
-    /// What a snapshot that it took may hold, by writer.
+    /// The possible states of the snapshot it creates, by writer.
     states: Vec<Candidates>,
 }
 
 impl Sent {
-    /// Notes what a snapshot may hold that was not acknowledged, now that nobody writes any more.
+    /// Records the possible states of an unacknowledged snapshot, after the writers have stopped.
     fn end(&mut self, writers: &[Writer]) {
         if matches!(self.what, What::Create(_)) && !self.acknowledged {
             self.states = writers.iter().map(Writer::end_snapshot).collect();
@@ -90,7 +90,7 @@ impl Sent {
     }
 }
 
-/// A snapshot command; snapshots that are there already by their place.
+/// A snapshot command. Existing snapshots are given by index.
 #[derive(Clone, Debug)]
 enum What {
     Create(String),
@@ -115,14 +115,14 @@ pub struct Soak {
     options: NodeOptions,
     writers: Vec<Writer>,
     orders: Orders,
-    /// From the oldest on.
+    /// Oldest first.
     snapshots: Vec<Taken>,
     names: u64,
     summary: Summary,
 }
 
 impl Soak {
-    /// A run with these choices, which has not begun.
+    /// Creates a run without starting it.
     pub fn new(medium: Medium, seed: u64) -> Soak {
         let scratch = Scratch::new(medium);
         let options = NodeOptions::new(scratch.path()).set("memory", &MEMORY_BYTES.to_string());
@@ -139,11 +139,11 @@ impl Soak {
         }
     }
 
-    /// Runs for at least `duration`, then takes all snapshots back, stops the node and has its
-    /// directory checked whole. `tell` is called after each round.
+    /// Runs for at least `duration`, then rolls back all snapshots, stops the node and checks its
+    /// directory. `tell` is called after each round.
     ///
     /// # Panics
-    /// At the first thing that is not as it must be, with the seed.
+    /// On the first failed check, with the seed.
     pub fn run(mut self, duration: Duration, mut tell: impl FnMut(&Summary)) -> Summary {
         let start = Instant::now();
         let mut node = self.options.start();
@@ -158,7 +158,7 @@ impl Soak {
         self.summary
     }
 
-    /// Load, an end, and a check of what is there then.
+    /// Runs load, ends it, and checks the resulting state.
     fn round(&mut self, node: Node) -> Node {
         let typical_bytes = *self.rng.pick(&[20, 100, 400, 2_000, 9_000]);
         self.orders.typical_bytes.store(typical_bytes, Ordering::Relaxed);
@@ -179,7 +179,7 @@ impl Soak {
         killed.start()
     }
 
-    /// Lets the writers write, with a snapshot command in the middle perhaps, until the end.
+    /// Runs the writers until `end`, optionally with a snapshot command halfway.
     fn load(&mut self, node: Node, end: End) -> (Result<Node, NodeOptions>, Option<Sent>) {
         let what = self.beside_load();
         let half = Duration::from_micros(self.rng.below(2_000_000));
@@ -208,20 +208,20 @@ impl Soak {
                 sent,
             )
         });
-        // Whether or not a node that was killed took it, what it may hold ends with the writers.
+        // If the killed node took the snapshot, it holds at most the writes sent by now.
         if let Some(sent) = &mut sent {
             sent.end(writers);
         }
         (node, sent)
     }
 
-    /// How long after a command a node is killed that may or may not have done it.
+    /// Draws a delay from a command to a kill, short enough to race with it.
     fn moment(&mut self) -> Duration {
         Duration::from_micros(self.rng.below(3000))
     }
 
-    /// What is asked for while writers write: never a rollback, since they would go on from a state
-    /// that nobody knows.
+    /// Picks a command to run under load. Never a rollback, which would leave the writers' state
+    /// unknown.
     fn beside_load(&mut self) -> Option<What> {
         match self.rng.below(4) {
             0 => self.any_taken().map(What::Drop),
@@ -240,7 +240,7 @@ impl Soak {
         (count > 0).then(|| self.rng.below(count as u64) as usize)
     }
 
-    /// A snapshot command while nobody writes, with a kill right behind it perhaps.
+    /// Runs a snapshot command without load, sometimes followed at once by a kill.
     fn at_rest(&mut self, node: Node) -> Node {
         let what = match (self.any_taken(), self.rng.below(4)) {
             (Some(at), 0) => What::Drop(at),
@@ -260,8 +260,8 @@ impl Soak {
         node
     }
 
-    /// Checks what the node holds against what it may hold, and goes on from there. A command that
-    /// was sent and not acknowledged may have been done or not.
+    /// Checks the node against the allowed states, and adopts the one that matches. An
+    /// unacknowledged command may or may not have been executed.
     fn settle(&mut self, node: &Node, sent: Option<Sent>) {
         let mut conn = node.connect();
         let names = listed(&mut conn);
@@ -286,7 +286,7 @@ impl Soak {
         panic!("seed {}: after {sent:?}: {}\n{log}", self.seed, complaints.join("; or else "));
     }
 
-    /// The state of each writer's keys that `found` shows, if `what` is the last that was done.
+    /// Returns each writer's state that matches `found`, assuming that `what` was executed last.
     fn judge(
         &self,
         what: Option<&What>,
@@ -324,7 +324,7 @@ impl Soak {
             Some(Sent { what: What::RollBack(at), .. }) => {
                 self.summary.rolled_back += 1;
                 self.snapshots.truncate(at + 1);
-                // Which of the candidates it is shows now, and must show next time too.
+                // The snapshot's state is now known, and must be the same next time.
                 let known = models
                     .iter()
                     .map(|model| Candidates { first: model.clone(), then: Vec::new() });
@@ -371,7 +371,7 @@ impl Soak {
         node
     }
 
-    /// Stops the node in order and has its directory checked, bit by bit.
+    /// Stops the node gracefully and runs `cairn check --deep`.
     fn sound(&self, node: Node) {
         let (_, status) = node.stop();
         assert!(status.success(), "seed {}: {status}", self.seed);

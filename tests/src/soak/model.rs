@@ -1,5 +1,4 @@
-//! What a writer's keys must hold: std collections, the changes that writers make to them, and the
-//! requests that tell a node of those changes.
+//! The model of a writer's keys: std collections, changes to them, and the matching requests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 /// Bytes of a value, field, member or element.
 pub type Bytes = Vec<u8>;
 
-/// One type of data. Which one a key holds follows from its number, so no change meets another.
+/// A value. A key's type follows from its number, so no change hits a type error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
     /// A string, or a number as text.
@@ -40,20 +39,20 @@ impl Data {
     }
 }
 
-/// A key's data and the wall clock's milliseconds at which it goes, if it does.
+/// A key's value and expiry time.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// Shared with the models that were copied from this one.
     pub data: Arc<Data>,
-    /// Its deadline.
+    /// Expiry time in Unix milliseconds, if any.
     pub deadline_ms: Option<u64>,
 }
 
-/// A change to one writer's keys. Keys with a deadline are only set and deleted, since those two
-/// mean the same whether the deadline has passed or not.
+/// A change to one writer's keys. Keys with a TTL are only set and deleted, since those have the
+/// same effect whether or not the key has expired.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// SET, with PXAT when there is a deadline.
+    /// SET, with PXAT if there is an expiry time.
     Set { key: u64, value: Bytes, deadline_ms: Option<u64> },
     /// APPEND.
     Append { key: u64, tail: Bytes },
@@ -75,7 +74,7 @@ pub enum Change {
     Expire { key: u64, deadline_ms: u64 },
     /// DEL.
     Delete { keys: Vec<u64> },
-    /// RENAME of a key that is there to one of its type.
+    /// RENAME of an existing key to another of the same type.
     Rename { from: u64, to: u64 },
     /// MULTI, these, EXEC.
     Together(Vec<Change>),
@@ -137,7 +136,7 @@ impl Change {
     }
 }
 
-/// What a key holds.
+/// A key's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A string.
@@ -154,11 +153,11 @@ pub enum Kind {
     Ranked,
 }
 
-/// How many kinds there are: keys so far apart are of one kind.
+/// Number of types. Keys this far apart have the same type.
 pub const KINDS: u64 = 6;
 
 impl Kind {
-    /// Of the key with this number.
+    /// Returns the type of the key with this number.
     pub fn of(key: u64) -> Kind {
         use Kind::*;
         [Text, Number, Hash, List, Set, Ranked][(key % KINDS) as usize]
@@ -176,12 +175,12 @@ impl Kind {
     }
 }
 
-/// What all of a writer's keys hold. A copy shares the data until one of the two changes.
+/// The state of a writer's keys. Clones share values copy-on-write.
 #[derive(Clone, Debug, Default)]
 pub struct Model(BTreeMap<u64, Entry>);
 
 impl Model {
-    /// What a key holds, whether or not its deadline has passed.
+    /// Returns a key's entry, even if it has expired.
     pub fn get(&self, key: u64) -> Option<&Entry> {
         self.0.get(&key)
     }
@@ -191,7 +190,7 @@ impl Model {
         self.0.len()
     }
 
-    /// Is there none?
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -240,11 +239,11 @@ impl Model {
         }
     }
 
-    /// Compares with what a node showed between the times `from_ms` and `to_ms`: a key whose
-    /// deadline lies between them may be there or not.
+    /// Compares with a state read from a node between `from_ms` and `to_ms`. A key that expires in
+    /// that interval may be present or absent.
     ///
     /// # Errors
-    /// A key that differs, and how.
+    /// Describes a key that differs.
     pub fn compare(&self, found: &Model, from_ms: u64, to_ms: u64) -> Result<(), String> {
         let describe = |entry: Option<&Entry>| match entry {
             None => "nothing".to_owned(),

@@ -1,5 +1,4 @@
-//! One of those who write: random changes to keys of its own, sent in pipelines, and what they must
-//! have led to.
+//! A writer that pipelines random changes to its own keys, and tracks their possible states.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,36 +15,36 @@ use crate::rng::Rng;
 
 /// Keys of each writer.
 pub const KEYS: u64 = 1200;
-/// How large most collections grow: beyond what stays packed in places, within it in others.
+/// Size that most collections grow to. Some stay packed and some do not.
 const ELEMENTS: u64 = 200;
 /// How large one in forty of them grows.
 const MANY_ELEMENTS: u64 = 3000;
 /// Between two pipelines, so that a long run leaves the machine to others too.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// What the whole run tells its writers.
+/// Controls shared by all writers.
 #[derive(Debug, Default)]
 pub struct Orders {
     /// End after the pipeline that is under way.
     pub stop: AtomicBool,
-    /// How long strings are, about.
+    /// Approximate string length.
     pub typical_bytes: AtomicU64,
 }
 
-/// A state that is known but for how many of the changes behind it had been made.
+/// The possible states: `first`, followed by any prefix of `then`.
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
-    /// The first state that it may be.
+    /// The earliest possible state.
     pub first: Model,
-    /// What leads to the others, one after the other.
+    /// Changes that may have been applied, in order.
     pub then: Vec<Change>,
 }
 
 impl Candidates {
-    /// The state among them that `found` shows, as [`Model::compare`] has it.
+    /// Returns the candidate that matches `found` by [`Model::compare`].
     ///
     /// # Errors
-    /// How the first and the last of them differ from it.
+    /// How the first and last candidates differ from it.
     pub fn matching(&self, found: &Model, times: (u64, u64)) -> Result<Model, String> {
         let mut state = self.first.clone();
         let Err(first) = state.compare(found, times.0, times.1) else { return Ok(state) };
@@ -62,7 +61,7 @@ impl Candidates {
     }
 }
 
-/// A writer; its thread and the one that judges it share this.
+/// A writer, shared between its thread and the checker.
 #[derive(Debug)]
 pub struct Writer {
     id: u64,
@@ -73,12 +72,12 @@ pub struct Writer {
 struct State {
     rng: Rng,
     serial: u64,
-    /// What has been acknowledged.
+    /// The state after all acknowledged changes.
     acknowledged: Model,
-    /// The same with what has been sent behind it.
+    /// The state after all sent changes.
     ahead: Model,
     sent: VecDeque<Change>,
-    /// What was sent since somebody began to take a snapshot.
+    /// The changes sent since a snapshot was requested.
     history: Option<Candidates>,
     acknowledged_count: u64,
 }
@@ -122,7 +121,7 @@ impl Writer {
                 awaited.push(requests.len());
                 state.send(change);
             }
-            // What is sent may be applied, so it is noted before it is sent.
+            // Changes are recorded before they are sent, since they may be applied from then on.
             drop(state);
             if conn.flush().is_err() {
                 return;
@@ -139,7 +138,7 @@ impl Writer {
         }
     }
 
-    /// From now on, keeps what is sent: a snapshot is about to be taken.
+    /// Starts recording sent changes, before a snapshot is requested.
     pub fn begin_snapshot(&self) {
         let mut state = self.state.lock();
         let then = state.sent.iter().cloned().collect();
@@ -158,7 +157,7 @@ impl Writer {
         Candidates { first: state.acknowledged.clone(), then }
     }
 
-    /// Goes on from `model`, which is what the node holds.
+    /// Adopts `model`, the node's actual state.
     pub fn settle(&self, model: Model) {
         let mut state = self.state.lock();
         state.ahead = model.clone();
@@ -166,7 +165,7 @@ impl Writer {
         state.sent.clear();
     }
 
-    /// All that a node holds of this writer's keys, with the times before and after reading.
+    /// Reads this writer's keys. Also returns the times before and after reading.
     pub fn read_back(&self, conn: &mut Conn) -> (Model, (u64, u64)) {
         // The node's clock may be read a little later than the request is seen.
         const SLACK_MS: u64 = 5;
@@ -183,7 +182,7 @@ impl Writer {
                 let [data, deadline] = [(); 2].map(|()| conn.receive().expect("a reply"));
                 let deadline = deadline.int().expect("PEXPIRETIME answers a number");
                 let Some(data) = decode(*key, &data) else { continue };
-                // It went between the two commands: as if it had gone before.
+                // The key expired between the two commands: treat it as absent.
                 if deadline == -2 {
                     continue;
                 }
@@ -223,7 +222,7 @@ impl Writer {
     }
 }
 
-/// What a reply says of a key; None when it is not there.
+/// Decodes a key's value from a reply; `None` if the key does not exist.
 fn decode(key: u64, reply: &Reply) -> Option<Data> {
     assert!(!reply.is_error(), "key {key}: {reply:?}");
     let all = || reply.items().iter().map(|item| item.bytes().expect("a string").to_vec());
@@ -263,7 +262,7 @@ impl State {
         if self.rng.once_in(20) {
             let count = 2 + self.rng.below(4);
             let mut changes: Vec<Change> = Vec::new();
-            // Each of a key of its own: what a change may be depends on what the key holds.
+            // Use distinct keys, since the valid changes depend on a key's state.
             let first = self.rng.below(KEYS);
             for i in 0..count {
                 changes.push(self.change((first + i * 7) % KEYS, typical_bytes));
@@ -325,7 +324,7 @@ impl State {
             Kind::Text => {
                 let deadline_ms = self.rng.once_in(6).then(|| self.deadline_ms());
                 let value = match self.rng.below(3000) {
-                    // Long enough to travel in pieces.
+                    // Large enough to be staged in chunks.
                     0 => self.value(1_500_000),
                     1..=30 => self.value(100_000),
                     _ => self.value(typical_bytes),
@@ -349,7 +348,7 @@ impl State {
         }
     }
 
-    /// Soon enough that many pass during a run, some only after it.
+    /// Draws an expiry time. Many pass during a run, and some after it.
     fn deadline_ms(&mut self) -> u64 {
         let most = *self.rng.pick(&[100, 2_000, 30_000, 10_000_000]);
         now_ms() + 10 + self.rng.below(most)

@@ -1,7 +1,7 @@
-//! Three processes that are one cluster: born once, written to and read through any of them, killed,
-//! paused, stopped in turn; nothing acknowledged is lost, and all end with the same state.
+//! Tests of a three-process cluster: bootstrap, reads and writes through any node, kills, pauses
+//! and rolling restarts. No acknowledged write is lost, and replicas converge.
 //!
-//! `CAIRN_ROUNDS=n` kills so many times. [`faults`] does it in network namespaces.
+//! `CAIRN_ROUNDS=n` sets the number of kills. [`faults`] uses network namespaces.
 
 mod backup;
 mod birth;
@@ -102,7 +102,7 @@ fn long_replies_come_through_any_node() {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
     plan.set("memory", "512mb");
-    // A busy machine must not cause a failover: receipts keep no replies of this length.
+    // A busy machine must not cause a failover: dedup records do not keep replies this large.
     plan.set("peer-rtt-ms", "300");
     let cluster = plan.started();
     let follower = (cluster.leader() + 1) % 3;
@@ -183,12 +183,12 @@ fn transactions_under_watch_work_through_any_node() {
     cluster.assert_equal();
 }
 
-/// What clients know of the values they have set.
+/// The outcomes of the clients' writes.
 #[derive(Default)]
 struct Known {
     /// The last value acknowledged for each key.
     acknowledged: BTreeMap<String, u64>,
-    /// Values of which nothing is known, by key.
+    /// Values whose write has an unknown outcome, by key.
     open: BTreeMap<String, Vec<u64>>,
 }
 
@@ -217,7 +217,7 @@ fn client(id: usize, addresses: &[SocketAddr], known: &Mutex<Known>, stop: &Atom
             Ok(reply) if !reply.is_error() => {
                 known.lock().expect("no client panics").acknowledged.insert(key.clone(), value);
             }
-            // An error may be one of a leader that lost its majority: it may yet be executed.
+            // The leader may have lost its majority, so the write may still be executed.
             _ => {
                 let mut known = known.lock().expect("no client panics");
                 known.open.entry(key.clone()).or_default().push(value);
@@ -229,7 +229,7 @@ fn client(id: usize, addresses: &[SocketAddr], known: &Mutex<Known>, stop: &Atom
         {
             let got: u64 = got.text().parse().unwrap_or(0);
             let known = known.lock().expect("no client panics");
-            // One of which nothing is known may come at any time.
+            // A write with an unknown outcome may take effect at any time.
             let open = known.open.get(&key).is_some_and(|open| open.contains(&got));
             assert!(got == value || open, "{key}: {value} was acknowledged, {got} is read");
         }
@@ -237,7 +237,7 @@ fn client(id: usize, addresses: &[SocketAddr], known: &Mutex<Known>, stop: &Atom
     }
 }
 
-/// Stops the clients when it goes.
+/// Stops the clients on drop.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -246,7 +246,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Runs clients while `trouble` is made.
+/// Runs clients while `trouble` injects faults.
 fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluster)) {
     let addresses = cluster.addresses();
     let (known, stop) = (Mutex::new(Known::default()), AtomicBool::new(false));
@@ -255,7 +255,7 @@ fn under_load(cluster: &mut Cluster, seed: u64, trouble: impl FnOnce(&mut Cluste
             let (addresses, known, stop) = (&addresses, &known, &stop);
             scope.spawn(move || client(id, addresses, known, stop, seed ^ id as u64));
         }
-        // Also when the trouble is one more than the cluster could take.
+        // Stop the clients even if `trouble` panics.
         let _stop = Stop(&stop);
         trouble(cluster);
         std::thread::sleep(Duration::from_millis(300));
@@ -341,8 +341,8 @@ fn a_paused_leader_serves_nothing_old_and_a_minority_acknowledges_nothing() {
     cluster.assert_equal();
 }
 
-/// Whoever upgrades node by node stops the next one then. Away for longer than the others' logs reach back, it
-/// gets a whole pool first.
+/// A rolling upgrade stops the next node once this one is ready. A member behind the retained log
+/// needs a snapshot first.
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
@@ -367,7 +367,7 @@ fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
             assert_eq!(reply.expect("two of three agree").text(), "OK");
         }
         let agreed = applied(&cluster, leader);
-        // Who was away for less than a second counts as being there.
+        // A member that was absent for under a second still counts as caught up.
         std::thread::sleep(Duration::from_millis(1500));
         match is_restarted {
             true => cluster.up(back),
@@ -386,7 +386,7 @@ fn a_member_that_was_away_is_ready_once_it_has_caught_up() {
     }
 }
 
-/// So it is in every shard that it votes on: here in three that hold the data, beside the first.
+/// Readiness covers every shard that the member votes in: here the first and three data shards.
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
@@ -472,8 +472,8 @@ fn index(cluster: &Cluster, at: usize, name: &str) -> i64 {
     status.field(name).and_then(|index| index.int()).expect("an index")
 }
 
-/// A member that was away for longer than the log reaches gets the pool, and so does one with a new
-/// disk, which takes the place of the old.
+/// A member behind the retained log gets a snapshot. So does one with a new disk, which replaces
+/// the old member.
 // Promise: failures.md#a-member-that-was-away
 #[test]
 #[ignore = "slow"]

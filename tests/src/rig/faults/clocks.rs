@@ -22,7 +22,7 @@ fn set(scene: &Scene, at: usize, offset: &str) {
     wall_clock::set(scene.cluster.options(at).dir(), offset);
 }
 
-/// A node's wall clock in seconds, as it tells clients.
+/// Returns a node's wall clock in seconds, from TIME.
 fn clock(scene: &Scene, at: usize) -> i64 {
     let reply = scene.call(at, &["TIME"]).expect("TIME is answered");
     reply.items()[0].text().parse().expect("TIME answers seconds first")
@@ -46,7 +46,7 @@ fn jump(scene: &mut Scene, leader: bool, offset: &str) {
     scene.steady();
 }
 
-/// The clock stays off while its node falls and another, with the right time, takes over.
+/// Kills a leader whose clock is skewed, so that a node with the right time takes over.
 fn jump_and_fall(scene: &mut Scene, round: u64) {
     let leader = scene.leader();
     set(scene, leader, if round.is_multiple_of(2) { "+3600" } else { "-3600" });

@@ -29,14 +29,14 @@ fn available() -> Result<(), String> {
     found.map(drop).ok_or_else(|| "strace is missing: apt-get install strace".to_owned())
 }
 
-/// Its disk takes nothing more while clients go on; then there is room again and it is restarted.
+/// Fills a node's disk under load, then frees the space and restarts the node.
 fn full(scene: &mut Scene, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     let other = scene.up().into_iter().find(|other| *other != at).expect("there are three");
     let ballast = scene.cluster.options(at).dir().join("ballast");
     scene.measured(|scene| {
         take_all(&ballast);
-        // What the log has prepared is used up by and by.
+        // Use up the log's preallocated segments.
         let address = scene.address(other);
         fill(address, 64, Duration::from_secs(20));
         scene.pause_for(1000..2000);
@@ -72,7 +72,7 @@ pub(super) fn restart(scene: &mut Scene, at: usize) {
     scene.pause_for(200..500);
 }
 
-/// Has strace, which is known to be there, fail the calls that reach a disk.
+/// Attaches strace to fail disk system calls with EIO.
 fn inject(pid: u32) -> Child {
     let calls = "pwrite64,pwritev,fsync,fdatasync,msync,sync_file_range,fallocate";
     let strace = tools::find("strace", "apt-get install strace").expect("looked for before");
@@ -85,7 +85,7 @@ fn inject(pid: u32) -> Child {
         .expect("strace can be run")
 }
 
-/// Takes all room that is left.
+/// Allocates all free space.
 pub(super) fn take_all(ballast: &Path) {
     let file = File::create(ballast).expect("a file can be made yet");
     let mut len = 0;
@@ -99,7 +99,7 @@ pub(super) fn take_all(ballast: &Path) {
     }
 }
 
-/// Writes `mib` MiB in long values, as far as they are taken in time.
+/// Writes up to `mib` MiB in large values, until the timeout.
 fn fill(address: std::net::SocketAddr, mib: u64, patience: Duration) {
     let start = std::time::Instant::now();
     let value = "v".repeat(64 << 10);

@@ -1,4 +1,4 @@
-//! Processes that end without a word, as by `kill -9`, and come back.
+//! Nodes are killed with `kill -9` and restarted.
 
 use super::{Fault, USUAL};
 use crate::rig::scene::Scene;
@@ -12,7 +12,7 @@ pub(super) static FAULTS: &[Fault] = &[
 
 const KILLS: Fault = Fault { family: "kills", ..USUAL };
 
-/// Ends `fallen`, and starts them some time later.
+/// Kills the `fallen` nodes, and restarts them after a delay.
 fn fell(scene: &mut Scene, fallen: &[usize], away_ms: std::ops::Range<u64>) {
     scene.measured(|scene| {
         fallen.iter().for_each(|at| scene.cluster.kill9(*at));
@@ -33,7 +33,7 @@ fn follower(scene: &mut Scene, _: u64) {
     fell(scene, &[follower], 500..1000);
 }
 
-/// Who is left cannot go on alone.
+/// The surviving minority must not make progress.
 fn majority(scene: &mut Scene, round: u64) {
     let leader = scene.leader();
     let other = scene.follower();
@@ -43,7 +43,7 @@ fn majority(scene: &mut Scene, round: u64) {
     };
     let left: Vec<usize> = scene.up().into_iter().filter(|at| !fallen.contains(at)).collect();
     fallen.iter().for_each(|at| scene.cluster.kill9(*at));
-    // What it had sent to them before they fell may be acknowledged yet.
+    // Entries replicated before the kill may still be acknowledged.
     scene.pause_for(50..51);
     scene.in_minority(&left, |scene| scene.pause_for(0..1500));
     fallen.iter().for_each(|at| scene.cluster.up(*at));

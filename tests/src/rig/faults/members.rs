@@ -33,7 +33,7 @@ fn rolling(scene: &mut Scene, _: u64) {
     }
 }
 
-/// Two more come one after the other; then the cluster of five loses its leader and another.
+/// Adds two nodes in turn, then kills the leader and a follower of the five.
 fn added(scene: &mut Scene, _: u64) {
     for _ in 0..2 {
         scene.measured(|scene| {
@@ -51,7 +51,7 @@ fn added(scene: &mut Scene, _: u64) {
     scene.steady();
 }
 
-/// A dead member is taken out, so that the two that are left are all; its machine comes back empty.
+/// Removes a dead member, leaving two. It then rejoins with an empty disk.
 fn removed(scene: &mut Scene, _: u64) {
     let at = scene.follower();
     let id = scene.status(at).expect("it is up").node;
@@ -66,7 +66,7 @@ fn removed(scene: &mut Scene, _: u64) {
     });
 }
 
-/// A leader takes itself out and goes on living for a while; its machine comes back empty.
+/// The leader removes itself and keeps running for a while. It then rejoins with an empty disk.
 fn leader_taken_out(scene: &mut Scene, _: u64) {
     let at = scene.leader();
     let id = scene.status(at).expect("it is up").node;
@@ -82,7 +82,7 @@ fn leader_taken_out(scene: &mut Scene, _: u64) {
     scene.pause_for(200..500);
 }
 
-/// It comes back under its address with nothing, and takes its own old place.
+/// A node restarts at the same address with an empty disk, and replaces its old member.
 fn wiped(scene: &mut Scene, leader: bool) {
     let at = if leader { scene.leader() } else { scene.follower() };
     scene.measured(|scene| {

@@ -1,4 +1,4 @@
-//! What is done to a cluster under load. THE table of faults is [`FAULTS`].
+//! Faults injected into a cluster under load. [`all`] lists them.
 
 mod clocks;
 mod disks;
@@ -19,31 +19,30 @@ use crate::scratch::Medium;
 
 /// One kind of fault.
 pub struct Fault {
-    /// What it belongs to, such as `partitions`.
+    /// The fault's family, such as `partitions`.
     pub family: &'static str,
     /// Its name within the family.
     pub name: &'static str,
-    /// How often it is done unless told otherwise.
+    /// Default number of rounds.
     pub rounds: u64,
     /// How many nodes the cluster has.
     pub nodes: usize,
-    /// How many more may come.
+    /// Number of nodes that may join.
     pub spare: usize,
-    /// Where their data lies.
+    /// The storage for the nodes' data.
     pub medium: Medium,
-    /// How large a disk of its own each has; None: they share the medium.
+    /// Size of each node's private disk; `None` if they share storage.
     pub disk_mib: Option<u64>,
-    /// Whether it can be done here; if not, what to do.
+    /// Checks the prerequisites. The error says how to install them.
     pub available: fn() -> Result<(), String>,
-    /// Whether each round has a cluster of its own, for what it does cannot be taken back.
+    /// Whether a round is irreversible, so that each needs a new cluster.
     pub is_final: bool,
     /// Changes the nodes' command lines.
     pub adapt: fn(usize, NodeOptions) -> NodeOptions,
-    /// Does it once; the cluster is well before and after.
+    /// Runs one round. The cluster is healthy before and after.
     pub round: fn(&mut Scene, u64),
 }
 
-/// What a fault is unless it says otherwise.
 const USUAL: Fault = Fault {
     family: "",
     name: "",
@@ -81,13 +80,13 @@ impl Fault {
         format!("{}/{}", self.family, self.name)
     }
 
-    /// Does it `rounds` times, to one cluster or each time to another.
+    /// Runs `rounds` rounds, on one cluster or on a new one each.
     ///
     /// # Errors
-    /// What the judge found.
+    /// The first failed check.
     ///
     /// # Panics
-    /// When the cluster does not come together again.
+    /// If the cluster does not recover.
     pub fn run(&self, seed: u64, rounds: u64) -> Result<Report, String> {
         let Fault { nodes, spare, medium, disk_mib, .. } = *self;
         let all: Vec<u64> = (0..rounds).collect();
@@ -103,7 +102,7 @@ impl Fault {
     }
 }
 
-/// The longest of some gaps, and the ones at 50 and 99 percent.
+/// Returns the p50, p99 and maximum of `gaps`.
 pub fn distribution(gaps: &[Duration]) -> Option<[Duration; 3]> {
     let mut sorted = gaps.to_vec();
     sorted.sort_unstable();

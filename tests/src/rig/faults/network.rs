@@ -1,4 +1,4 @@
-//! A network that loses, delays, doubles and reorders.
+//! Packet loss, delay, duplication and reordering.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ pub(super) fn all_at_once() -> Link {
     Link { lost_in_1000: 30, doubled_in_1000: 50, ..slow(2, 30) }
 }
 
-/// Values that a link carries for a second each; the clients' small ones go in between.
+/// Writes values that each occupy a link for a second, between the clients' small ones.
 fn long_values(scene: &mut Scene, _: u64) {
     scene.switch.set_all(Link { bytes_per_ms: 5000, ..Link::default() });
     let value = "v".repeat(4 << 20);
@@ -74,7 +74,7 @@ fn far_apart(scene: &mut Scene, _: u64) {
     scene.steady();
 }
 
-/// Fifteen seconds with all links like that.
+/// Applies `link` to all links for fifteen seconds.
 fn with(scene: &mut Scene, link: Link) {
     scene.measured(|scene| {
         scene.switch.set_all(link);

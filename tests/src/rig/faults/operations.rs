@@ -1,7 +1,7 @@
-//! Operations on all shards whose coordinator is paused, cut off or killed halfway.
+//! Cluster-wide operations whose coordinator is paused, partitioned or killed midway.
 //!
-//! Slow links stretch an operation, and the rounds strike later and later, so that each step is met. The simulation
-//! stops at each step exactly.
+//! Slow links stretch an operation, and successive rounds inject the fault later, to hit every
+//! step. The simulation stops at each step exactly.
 
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -29,13 +29,13 @@ const OPERATIONS: Fault =
 
 /// The delay of each link during an operation. A commit takes twice as long.
 const DELAY_MS: u64 = 15;
-/// No operation takes longer than so many commits.
+/// Upper bound on the commits in one operation.
 const PHASES: u64 = 14;
 const SHARDS: usize = 4;
 const KEYS: usize = 24;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is interrupted.
+/// The operation to interrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// A rollback to the snapshot `a`.
@@ -70,7 +70,7 @@ impl Operation {
     }
 }
 
-/// What happens to its coordinator.
+/// The fault injected into the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hit {
     /// Its process is stopped.
@@ -88,10 +88,10 @@ fn sweep(scene: &mut Scene, hit: Hit, round: u64) {
     interrupt(scene, Operation::ALL[(round % count) as usize], hit, round / count % PHASES);
 }
 
-/// Strikes the coordinator about `phase` commits into an operation.
+/// Injects a fault into the coordinator about `phase` commits into an operation.
 ///
 /// # Panics
-/// The operation is half done or done twice, a key is not served, or a reply is untrue.
+/// If the operation is applied partly or twice, a key is not served, or a reply is wrong.
 pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) {
     let what = format!("{operation:?}, {hit:?} in phase {phase}");
     set_up(scene, operation);
@@ -116,7 +116,7 @@ pub fn interrupt(scene: &mut Scene, operation: Operation, hit: Hit, phase: u64) 
         others.any(|at| scene.status(at).is_some_and(|status| status.leads))
     };
     assert!(eventually(PATIENCE, has_successor), "{what}: nobody takes over");
-    // The successor needs a moment to find what was begun.
+    // Give the successor time to find the unfinished operation.
     scene.pause_for(1500..1501);
     let is_idle = || scene.layout(other).is_some_and(|layout| layout["operation"].is_null());
     assert!(eventually(PATIENCE, is_idle), "{what}: it stays unfinished");
@@ -206,7 +206,7 @@ fn has_later_snapshot(scene: &Scene, at: usize) -> bool {
     call_ok(scene.address(at), &["CAIRN.SNAPSHOT", "LIST"]).items().len() == 2
 }
 
-/// Waits until the tenant is whole, or gone with its user.
+/// Waits until the tenant is either intact or deleted with its user.
 fn is_tenant_gone(scene: &Scene, at: usize, what: &str) -> bool {
     let (mut is_gone, mut told) = (false, None);
     let is_decided = || {

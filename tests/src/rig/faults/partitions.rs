@@ -1,4 +1,4 @@
-//! Nodes that run and do not hear each other.
+//! Network partitions.
 
 use super::{Fault, USUAL};
 use crate::rig::scene::Scene;
@@ -32,7 +32,7 @@ pub(super) const CUT: Link = Link {
     bytes_per_ms: 0,
 };
 
-/// Cuts `at` off from its peers alone, and heals it. What they acknowledge without it counts.
+/// Isolates `at` from its peers but not from clients, measures the write gap, and heals.
 fn cut_off(scene: &mut Scene, at: usize) {
     scene.measured(|scene| {
         scene.switch.isolate(at);
@@ -88,7 +88,7 @@ fn halves(scene: &mut Scene, _: u64) {
     scene.steady();
 }
 
-/// What the leader sends is lost, or what is sent to it.
+/// Drops all traffic from the leader, or all traffic to it.
 fn one_way(scene: &mut Scene, from_leader: bool) {
     let leader = scene.leader();
     scene.measured(|scene| {
@@ -103,7 +103,7 @@ fn one_way(scene: &mut Scene, from_leader: bool) {
     scene.steady();
 }
 
-/// The leader and one follower do not hear each other; the third hears both.
+/// Cuts the link between the leader and one follower. The third node reaches both.
 fn bridge(scene: &mut Scene, _: u64) {
     let (leader, follower) = (scene.leader(), scene.follower());
     scene.measured(|scene| {
@@ -115,7 +115,7 @@ fn bridge(scene: &mut Scene, _: u64) {
     scene.steady();
 }
 
-/// Each of five hears its two neighbours: a majority, but a different one for each.
+/// Each of five nodes reaches only its two neighbours, so each sees a different majority.
 fn ring(scene: &mut Scene, _: u64) {
     scene.measured(|scene| {
         (0..5).for_each(|at| scene.switch.set_both(at, (at + 2) % 5, CUT));
@@ -126,7 +126,7 @@ fn ring(scene: &mut Scene, _: u64) {
     scene.steady();
 }
 
-/// Links go and come, each for itself, for fifteen seconds.
+/// Links flap independently for fifteen seconds.
 fn flapping(scene: &mut Scene, _: u64) {
     scene.measured(|scene| {
         for _ in 0..50 {

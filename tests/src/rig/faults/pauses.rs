@@ -1,4 +1,4 @@
-//! A leader that stands still for a while, as in a suspended machine, and does not know it.
+//! A leader is paused without noticing, as in a suspended machine.
 
 use super::{Fault, USUAL};
 use crate::rig::scene::Scene;
@@ -23,8 +23,8 @@ fn stop(scene: &mut Scene, ms: u64) {
     scene.steady();
 }
 
-/// About as long as a lease and an election take: the answers that wait in the leader when it goes
-/// on are those that another leader may have made old.
+/// Pauses for about a lease plus an election, so that the leader's pending replies may be stale
+/// when it resumes.
 fn briefly(scene: &mut Scene, _: u64) {
     let leader = scene.leader();
     scene.measured(|scene| {

@@ -1,4 +1,4 @@
-//! Keys that are spread over shards, and replicas that move, while nodes fail.
+//! Resharding and replica moves while nodes fail.
 
 use std::time::Duration;
 
@@ -61,12 +61,12 @@ pub(super) static FAULTS: &[Fault] = &[
 
 const SHARDS: Fault = Fault { family: "shards", is_final: true, ..USUAL };
 const JOINS: Fault = Fault { spare: 1, ..SHARDS };
-/// With two replicas of each shard one of three nodes can be emptied.
+/// With two replicas per shard, one of three nodes can be drained.
 const DRAINS: Fault = Fault { adapt: |_, options| options.set("replicas", "2"), ..SHARDS };
 
 /// Keys of a thousand bytes: moving them takes seconds.
 const KEYS: u64 = 20_000;
-/// How often something is done to the cluster while it moves them.
+/// Faults injected per migration.
 const HITS: u32 = 4;
 
 /// One shard becomes sixteen.
@@ -83,7 +83,7 @@ fn joins(scene: &mut Scene, hit: fn(&mut Scene)) {
     while_moving(scene, hit);
 }
 
-/// A node is emptied.
+/// Drains a node.
 fn drain(scene: &mut Scene, hit: fn(&mut Scene)) {
     spread_over_six(scene);
     let at = scene.follower();
@@ -97,7 +97,7 @@ fn drain(scene: &mut Scene, hit: fn(&mut Scene)) {
     assert!(is_left, "node {id} is not empty: {layout:#}");
 }
 
-/// A node that was emptied gets its share again.
+/// Undrains a node, so that replicas are rebalanced to it.
 fn evened_out(scene: &mut Scene, hit: fn(&mut Scene)) {
     drain(scene, |_| {});
     let layout = scene.layout(scene.leader()).expect("it is well");
@@ -121,11 +121,11 @@ fn spread_over_six(scene: &mut Scene) {
     scene.come_to_rest();
 }
 
-/// Hits the cluster at random moments while anything moves in it, and waits until all is well.
+/// Injects faults at random times while keys or replicas move, then waits for recovery.
 fn while_moving(scene: &mut Scene, hit: fn(&mut Scene)) {
     let mut hits = 0;
     scene.measured(|scene| {
-        // Whoever steers looks for a second whether something is uneven before it does anything about it.
+        // The coordinator observes an imbalance for a second before it acts.
         while hits < HITS && process::eventually(Duration::from_secs(4), || scene.is_moving()) {
             scene.pause_for(0..400);
             hit(scene);
@@ -139,10 +139,10 @@ fn while_moving(scene: &mut Scene, hit: fn(&mut Scene)) {
     scene.note(format!("hit {hits} times while something moved"));
 }
 
-/// Ends some nodes, and starts them again after a while.
+/// Kills nodes, and restarts them after a delay.
 fn kill(scene: &mut Scene, fallen: &[usize]) {
     fallen.iter().for_each(|at| scene.cluster.kill9(*at));
-    // Who is away for longer than three seconds is not counted on.
+    // A node that is down for over three seconds counts as unavailable.
     let longest_ms = if scene.rng.once_in(4) { 4000 } else { 1000 };
     scene.pause_for(0..longest_ms);
     scene.cluster.up_all(fallen.iter().copied());
@@ -163,12 +163,12 @@ fn kill_all(scene: &mut Scene) {
     kill(scene, &all);
 }
 
-/// The leader of a shard of which a replica is on its way.
+/// Kills the leader of a shard whose replica is moving.
 fn kill_source(scene: &mut Scene) {
     kill_moving(scene, true);
 }
 
-/// The node that it is on its way to.
+/// Kills the target of a replica move.
 fn kill_target(scene: &mut Scene) {
     kill_moving(scene, false);
 }
@@ -206,8 +206,8 @@ fn bad_network(scene: &mut Scene) {
     scene.pause_for(2000..4000);
 }
 
-/// Shards of one replica each go from node to node. Once the new one leads, nothing that the old one says arrives
-/// for a while: it must not go before both have agreed on that.
+/// Moves single-replica shards between nodes. Once the new node leads, messages from the old one
+/// are dropped for a while: it must not leave before its removal is committed.
 fn only_replicas_move(scene: &mut Scene) {
     spread_over_six(scene);
     for shard in 1..=2 {
@@ -229,8 +229,8 @@ fn only_replicas_move(scene: &mut Scene) {
     }
 }
 
-/// A replica goes to another node and back, while something happens to any of the nodes: clients wait at all of them
-/// for keys of the shard.
+/// Moves a replica to another node and back under random faults, with clients blocked on the
+/// shard's keys on all nodes.
 fn come_and_go(scene: &mut Scene, round: u64) {
     if round == 0 {
         scene.order(&["SHARDS", "6"]);
@@ -245,7 +245,7 @@ fn come_and_go(scene: &mut Scene, round: u64) {
     let (from, to) = (*scene.rng.pick(&there), others.next().expect("four nodes have two each"));
     let number = shard["shard"].to_string();
     for (from, to) in [(from, to), (to, from)] {
-        // The cluster evens replicas out by itself: this one may have gone elsewhere meanwhile.
+        // Automatic rebalancing may have moved this replica already.
         let order = ["CAIRN.CLUSTER", "MOVE", &number, from, to];
         let ordered = scene.call(scene.leader(), &order);
         assert!(ordered.is_ok(), "{ordered:?}");
@@ -275,7 +275,7 @@ fn cut_off_any(scene: &mut Scene) {
     scene.switch.heal();
 }
 
-/// The disk of one node takes nothing more while it is to have replicas of sixteen shards.
+/// Reshards to sixteen shards while one node's disk is full.
 fn disk_full(scene: &mut Scene) {
     scene.load(KEYS);
     let at = scene.follower();
@@ -290,7 +290,7 @@ fn disk_full(scene: &mut Scene) {
     disks::restart(scene, at);
 }
 
-/// One node has room for little more than there is.
+/// Reshards while one node has little memory headroom.
 fn memory_full(scene: &mut Scene) {
     scene.load(2 * KEYS);
     scene.order(&["SHARDS", "16"]);

@@ -1,4 +1,4 @@
-//! A member that needs the whole pool, and what breaks while it is sent.
+//! Faults during snapshot transfers.
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const SNAPSHOTS: Fault = Fault {
     ..USUAL
 };
 
-/// What is done to a snapshot on its way.
+/// The part that fails during a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Breaks {
     Receiver,
@@ -40,8 +40,8 @@ enum Breaks {
 /// Keys of a thousand bytes that make the pool worth sending.
 const KEYS: u64 = 20_000;
 
-/// A follower falls, misses more than the log keeps, and comes back over a slow network; once its
-/// pool is on its way something breaks, three times.
+/// A follower is killed, falls behind the retained log, and restarts on a slow network. Its
+/// snapshot transfer is interrupted up to three times.
 fn interrupted(scene: &mut Scene, breaks: Breaks, round: u64) {
     let away = scene.follower();
     scene.cluster.kill9(away);
@@ -83,11 +83,11 @@ fn interrupted(scene: &mut Scene, breaks: Breaks, round: u64) {
     let log = scene.cluster.node(away).log();
     let arrived = log.contains("took the place");
     scene.note(format!("{broken} times broken on its way; arrived in the last run: {arrived}"));
-    // Later its leader may still keep the entries behind the pool that it sent a moment ago.
+    // In later rounds the leader may still retain the entries after the last snapshot it sent.
     assert!(broken > 0 || round > 0, "no snapshot was on its way:\n{log}");
 }
 
-/// Whether a pool that comes from a peer lies beside a node's own.
+/// Whether the directory contains an incoming snapshot.
 fn is_arriving(dir: &Path) -> bool {
     let names = std::fs::read_dir(dir).into_iter().flatten().flatten();
     names.filter_map(|entry| entry.file_name().into_string().ok()).any(|n| n.contains("incoming"))

@@ -1,4 +1,4 @@
-//! Reads what the cluster holds into the model's form, and holds searches against it.
+//! Reads the cluster's contents into the model's form, and checks searches against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const PIPELINE: usize = 500;
 /// More bytes than any artifact has, and more documents than any search finds.
 const ALL_BYTES: &str = "8000000";
 const ALL_DOCUMENTS: &str = "1000000";
-/// Between two looks at an index that fills.
+/// Poll interval while an index is being built.
 const LOOK: Duration = Duration::from_millis(40);
 
 /// The value of a key of a flat map.
@@ -84,7 +84,7 @@ pub(super) fn read_content(client: &mut Client, db: u64) -> Result<Content, Stri
     Ok(content)
 }
 
-/// None: the hash is not what any write has made.
+/// Returns a hash's stamp; `None` if no write could have produced the hash.
 fn stamp_of(hash: &Reply) -> Option<u64> {
     let stamp = number(field(hash, "stamp").ok()?).ok()?;
     let has = |(name, value): (&str, String)| field(hash, name).is_ok_and(|it| it.text() == value);
@@ -114,9 +114,11 @@ fn definition_in(info: &Reply) -> Result<Index, String> {
     })
 }
 
-/// Holds each index of a database against `content`, once it has filled. Returns the number of searches.
+/// Checks each index of a database against `content`, once it is built. Returns the number of
+/// searches.
 ///
-/// A snapshot keeps its indexes as they were, so one of them may never fill. It must then find a part of the keys.
+/// A snapshot freezes its indexes, so one may stay incomplete. It must then find a subset of the
+/// keys.
 pub(super) fn search_all(
     client: &mut Client,
     db: u64,

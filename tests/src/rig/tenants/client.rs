@@ -1,4 +1,4 @@
-//! A client that goes from node to node, and tells an answer from an unknown outcome.
+//! A client that switches between nodes, and distinguishes replies from unknown outcomes.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,7 +14,6 @@ use crate::rng::Rng;
 /// The errors that the manual allows while nodes are down or keys move.
 const PASSING: [&str; 5] =
     ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "LOADING", "ERR no node that answers has the file"];
-/// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(30);
 
 /// The words of a command.
@@ -26,11 +25,11 @@ pub(super) fn request(words: &[&str]) -> Request {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// What became of some commands.
+/// The outcome of a pipeline.
 pub(super) enum Outcome {
     /// All were executed, with these replies.
     Done(Vec<Reply>),
-    /// One got this error, which is not a passing one.
+    /// A command got this non-transient error.
     Refused(String),
     /// Any of them may have been executed; the reason.
     Unknown(String),
@@ -48,13 +47,13 @@ impl Client {
         Client { addresses, rng: Rng::new(seed), conn: None }
     }
 
-    /// A client for each node, which asks no other.
+    /// Returns one client pinned to each node.
     pub(super) fn of_each_node(&self) -> Vec<(SocketAddr, Client)> {
         let only = |address| Client::new(Arc::new(Mutex::new(vec![address])), 0);
         self.addresses.lock().iter().map(|address| (*address, only(*address))).collect()
     }
 
-    /// Has the next commands go to any node.
+    /// Disconnects, so that the next commands go to a random node.
     pub(super) fn wander(&mut self) {
         self.conn = None;
     }
@@ -70,10 +69,10 @@ impl Client {
         Ok(outcome)
     }
 
-    /// Sends commands that do no harm twice, until they are answered.
+    /// Retries idempotent commands until they are answered.
     ///
     /// # Errors
-    /// One is refused, or they stay without an answer.
+    /// If a command is refused, or on timeout.
     pub(super) fn insist(&mut self, db: u64, requests: &[Request]) -> Result<Vec<Reply>, String> {
         let start = Instant::now();
         let why = loop {

@@ -1,10 +1,10 @@
-//! What was done to one cluster, in order, and what its nodes logged.
+//! The events and node logs of one cluster.
 
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-/// Shared by the tenants and the thread that hits the nodes.
+/// Shared by the tenants and the fault-injecting thread.
 pub(super) struct Journal {
     start: Instant,
     events: Mutex<String>,
@@ -28,12 +28,12 @@ impl Journal {
         self.logs.lock().push_str(&format!("\n--- node {at}, until {seconds:.3} ---\n{log}"));
     }
 
-    /// The first line in which a node tells of a panic.
+    /// Returns the first log line that reports a panic.
     pub(super) fn first_panic(&self) -> Option<String> {
         self.logs.lock().lines().find(|line| line.contains("panicked")).map(str::to_owned)
     }
 
-    /// Writes all of it into a file that stays, and returns a line that names the file.
+    /// Saves the journal to a file, and returns a message with its path.
     pub(super) fn keep(&self, seed: u64) -> String {
         let text = format!("{}{}", self.events.lock(), self.logs.lock());
         let name = format!("cairn-tenants-{seed}-");

@@ -1,21 +1,23 @@
-//! Indexes, databases and artifacts against a model, while keys and replicas move and nodes fail.
+//! Checks indexes, databases and artifacts against a model, while keys and replicas move and nodes
+//! fail.
 //!
-//! Each tenant is the only client of one family of databases, so it knows what the family must hold. A round changes
-//! the cluster and hits its nodes while the tenants work. Then the cluster must heal by itself, and each tenant
-//! reads all that it has. The nodes run on loopback, so any user can run this.
+//! Each tenant is the only client of one family of databases, so it knows their expected contents.
+//! A round reconfigures the cluster and injects faults while the tenants work. Then the cluster
+//! must heal by itself, and each tenant verifies all its data. The nodes run on loopback, so root
+//! is not needed.
 //!
-//! | file | question |
+//! | file | purpose |
 //! |---|---|
-//! | `model` | What does a family hold? |
-//! | `steps` | What does a tenant do next, and what does that change? |
-//! | `client` | Was a command answered, or is its outcome unknown? |
-//! | `audit` | What does the cluster say that it holds, and do the indexes agree? |
-//! | `tenant` | How does the model follow a command whose outcome is unknown? |
-//! | `nodes` | Is the cluster whole, and is what the nodes leave sound? |
-//! | `upsets` | What is done to the cluster in a round? |
-//! | `journal` | What had happened when something went wrong? |
+//! | `model` | the expected contents of a family |
+//! | `steps` | chooses a tenant's next step, and applies it to the model |
+//! | `client` | distinguishes replies from unknown outcomes |
+//! | `audit` | reads the cluster's contents, and checks the indexes |
+//! | `tenant` | resolves steps with an unknown outcome |
+//! | `nodes` | checks the cluster's health and its files |
+//! | `nemesis` | the reconfiguration and faults of a round |
+//! | `journal` | the event log for diagnosing failures |
 //!
-//! The seed decides each tenant's steps and each round's upsets. It does not decide how they interleave.
+//! The seed decides each tenant's steps and each round's faults, but not how they interleave.
 
 mod audit;
 mod client;
@@ -43,24 +45,24 @@ const ROUNDS_OF_A_CLUSTER: u64 = 5;
 const LATER_DATABASES: u64 = 3;
 /// How long tenants work in a round at most. On a busy machine the cluster then heals without their load.
 const WORK: Duration = Duration::from_secs(15);
-/// How long an answer, the filling of an index or the healing of the cluster may take.
+/// Timeout for a reply, an index build or the cluster's recovery.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How much is done.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// What random choices follow from.
+    /// The random seed.
     pub seed: u64,
-    /// How often the cluster is changed and hit.
+    /// Number of rounds of reconfiguration and faults.
     pub rounds: u64,
-    /// Documents of a database, at most. An index takes in 128 at a time.
+    /// Maximum documents per database. An index is built 128 documents at a time.
     pub documents: u64,
 }
 
-/// Runs all rounds. A cluster that fails is given up, and the next one begins.
+/// Runs all rounds. After a failure, continues with a new cluster.
 ///
 /// # Errors
-/// What was wrong with each cluster that failed, with the seed that begins with that cluster.
+/// Each failure, with the seed that starts at that cluster.
 pub fn run(plan: Plan) -> Result<Report, String> {
     let (mut report, mut failures) = (Report::default(), Vec::new());
     for first in (0..plan.rounds).step_by(ROUNDS_OF_A_CLUSTER as usize) {

@@ -1,4 +1,5 @@
-//! What a family of databases holds. A document and an artifact each follow from one number, their stamp.
+//! The model of a family of databases. Each document and artifact is derived from one number, its
+//! stamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -16,7 +17,7 @@ pub(super) enum Field {
 
 impl Field {
     pub(super) const ALL: [Field; 4] = [Field::Color, Field::Shape, Field::Size, Field::Note];
-    /// The documents fall into so many classes by each field.
+    /// Number of document classes per field.
     pub(super) const CLASSES: u64 = 3;
     /// Sizes of one class.
     const SIZES: u64 = 100;
@@ -78,7 +79,7 @@ pub(super) struct Index {
     pub(super) fields: Vec<Field>,
 }
 
-/// What a snapshot keeps, and what a rollback brings back.
+/// The state that a snapshot captures and a rollback restores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
     /// The stamp of each hash.
@@ -98,7 +99,7 @@ impl Content {
         self.documents.iter().filter(is_found).map(|(key, _)| key.as_str()).collect()
     }
 
-    /// The first thing in which `seen` differs.
+    /// Describes the first difference from `seen`.
     pub(super) fn difference(&self, seen: &Content) -> Option<String> {
         difference("index", &self.indexes, &seen.indexes)
             .or_else(|| difference("artifact", &self.artifacts, &seen.artifacts))
@@ -135,12 +136,12 @@ pub(super) struct Family {
 }
 
 impl Family {
-    /// A family that nobody has written to.
+    /// Creates an empty family.
     pub(super) fn new(root: u64) -> Family {
         Family { root, databases: BTreeMap::from([(root, Database::default())]) }
     }
 
-    /// The first thing in which `seen` differs.
+    /// Describes the first difference from `seen`.
     pub(super) fn difference(&self, seen: &Family) -> Option<String> {
         let in_database = |((db, wanted), seen): ((&u64, &Database), &Database)| {
             Some(format!("database {db}: {}", wanted.difference(seen)?))

@@ -1,4 +1,4 @@
-//! Four nodes on loopback: ending and starting them, whether they are a whole cluster, and what they leave behind.
+//! Four nodes on loopback: starting and stopping them, and checking their health and files.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,16 +24,15 @@ use crate::scratch::{Medium, Scratch};
 /// One more than a shard has replicas, so that a replica has somewhere to go.
 pub(super) const NODES: usize = 4;
 const REPLICAS: usize = 3;
-/// Between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(100);
-/// The cluster is at rest when no replica has been given another place for so long. By then the pools have all that
-/// was applied, too.
+/// The cluster is stable once its placement has not changed for this long. By then all applied
+/// entries are checkpointed too.
 const CALM: Duration = Duration::from_millis(2500);
 
 pub(super) struct Nodes<'j> {
     cluster: Cluster,
     addresses: Addresses,
-    /// How many shards with data there are to be; 0 before the data are spread.
+    /// Target number of data shards; 0 before resharding.
     pub(super) shards: u64,
     journal: &'j Journal,
     /// Dropped after the nodes.
@@ -88,7 +87,7 @@ impl<'j> Nodes<'j> {
         self.cluster.kill9(at);
     }
 
-    /// Has a node stop in order.
+    /// Shuts a node down gracefully.
     pub(super) fn stop(&mut self, at: usize) {
         self.note(format!("node {at} is stopped"));
         self.journal.add_log(at, &self.cluster.node(at).log());
@@ -134,24 +133,24 @@ impl<'j> Nodes<'j> {
         self.call_at(at, words)
     }
 
-    /// How the data lie over shards and nodes.
+    /// Returns the placement of shards on nodes.
     pub(super) fn layout(&self) -> Result<Value, String> {
         let reply = self.call(&["CAIRN.CLUSTER", "STATUS"])?;
         serde_json::from_str(&reply.text()).map_err(|error| format!("{reply:?}: {error}"))
     }
 
-    /// The number by which the cluster knows a node.
+    /// Returns a node's id.
     pub(super) fn id_of(&self, at: usize) -> Result<String, String> {
         let status = self.call_at(at, &["CAIRN.RAFT", "STATUS"])?;
         status.field("node").map(Reply::text).ok_or_else(|| format!("node {at} says {status:?}"))
     }
 
-    /// The node that has this number.
+    /// Returns the index of the node with this id.
     pub(super) fn node_of(&self, id: &str) -> Option<usize> {
         (0..NODES).find(|at| self.id_of(*at).is_ok_and(|own| own == id))
     }
 
-    /// Waits until the cluster is whole, and each node says that it is ready, or until `goes_on` says no.
+    /// Waits until the cluster is healthy and all nodes are ready, or `goes_on` returns false.
     pub(super) fn heal(&self, goes_on: impl Fn() -> bool) -> Result<(), String> {
         let healed = persist(|| {
             if !goes_on() {
@@ -197,7 +196,8 @@ impl<'j> Nodes<'j> {
         if output.status.success() { Ok(()) } else { Err(format!("node {at}: {said}")) }
     }
 
-    /// Ends all nodes at a moment of rest, and judges what they leave. Database 0 must have `keys` keys.
+    /// Waits until the cluster is stable, kills all nodes and checks their files. Database 0 must
+    /// have `keys` keys.
     pub(super) fn judge(mut self, keys: usize) -> Result<(), String> {
         let (mut before, mut since) = (Vec::new(), Instant::now());
         persist(|| {
@@ -232,7 +232,8 @@ impl Drop for Nodes<'_> {
 
 fn check_deeply(dir: &Path) -> Result<(), String> {
     let (output, said) = run(Command::new(binary()).args(["check", "--deep", "--dir"]).arg(dir));
-    // 1 says that the next start mends something, as is usual after a kill. But a ready node lacks no artifact.
+    // Exit code 1 means that the next start repairs something, which is normal after a kill. But a
+    // ready node must have all artifacts.
     match matches!(output.status.code(), Some(0 | 1)) && !said.contains("is not here") {
         true => Ok(()),
         false => Err(format!("cairn check --deep ends with {}: {said}", output.status)),

@@ -1,4 +1,4 @@
-//! What a tenant does: how a step is chosen, which commands it is, and what it does to the model.
+//! A tenant's steps: their selection, their commands and their effect on the model.
 
 use super::client::{Request, request};
 use super::model::{Content, Database, Family, Field, Index, document};
@@ -19,7 +19,8 @@ const WRITTEN_MAX: u64 = 20;
 pub(super) struct Step {
     pub(super) db: u64,
     pub(super) change: Change,
-    /// Whether it is sent as a transaction. FT.CREATE and FT.ALTER then do not wait for the index to fill.
+    /// Whether it is sent as a transaction. FT.CREATE and FT.ALTER then do not wait for the index
+    /// build.
     pub(super) is_transaction: bool,
 }
 
@@ -64,7 +65,7 @@ impl Step {
         }
     }
 
-    /// Whether an index may still be filling when the step is answered.
+    /// Whether an index build may still be running after the reply.
     pub(super) fn is_hasty(&self) -> bool {
         self.is_transaction
             && matches!(self.change, Change::CreateIndex(..) | Change::AlterIndex(..))
@@ -80,7 +81,8 @@ impl Step {
         }
     }
 
-    /// Does it to the model. A new branch gets the number `branch`; without one there is no branch.
+    /// Applies the step to the model. A new branch gets the number `branch`, and is skipped if that
+    /// is `None`.
     pub(super) fn apply(&self, family: &mut Family, branch: Option<u64>) {
         let Database { content, snapshots } =
             family.databases.get_mut(&self.db).expect("steps are chosen for what exists");
@@ -168,7 +170,7 @@ fn hset(key: &str, stamp: u64) -> Request {
 pub(super) struct Chooser {
     rng: Rng,
     documents: u64,
-    /// The database in which an index was just left to fill.
+    /// The database with an index build in progress.
     filling: Option<u64>,
 }
 
@@ -177,7 +179,7 @@ impl Chooser {
         Chooser { rng: Rng::new(seed), documents: documents.max(1), filling: None }
     }
 
-    /// Whether the next step is meant to meet an index that fills.
+    /// Whether the next step should race with an index build.
     pub(super) fn is_in_haste(&self) -> bool {
         self.filling.is_some()
     }
@@ -191,7 +193,7 @@ impl Chooser {
                 break change;
             }
         };
-        // Database 0 lies on several shards, so it has no transactions.
+        // Database 0 spans shards, so it has no transactions.
         let is_transaction = match &change {
             _ if db == 0 => false,
             Change::Write { count, .. } => *count > 1,
@@ -214,7 +216,7 @@ impl Chooser {
             0..4 if self.is_in_haste() && !self.rng.once_in(4) => None,
             0..4 => self.change_of_keys(),
             4..7 => self.change_of_indexes(&database.content),
-            // Database 0 takes no snapshots and branches once it is spread.
+            // Database 0 has no snapshots or branches once it is sharded.
             _ if db == 0 => None,
             _ => self.change_of_history(database, db, numbers),
         }
@@ -232,7 +234,7 @@ impl Chooser {
             0..7 => Change::Write { first, count, stamp: self.stamp() },
             7..10 => Change::Delete((first..first + count).map(document_key).collect()),
             10..17 => {
-                // A multiple of seven stands for megabytes.
+                // A stamp divisible by seven makes a multi-megabyte artifact.
                 let is_short = !self.rng.once_in(20);
                 Change::Seal { key, stamp: self.stamp() * 7 + u64::from(is_short) }
             }

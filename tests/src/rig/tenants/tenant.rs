@@ -1,10 +1,11 @@
-//! The only client of one family of databases. It takes one step at a time, and keeps the model in step.
+//! The only client of one family of databases. It runs one step at a time, and updates the model.
 //!
-//! A step whose outcome is unknown is settled before the next one:
+//! A step with an unknown outcome is resolved before the next:
 //!
-//! - A family lies on one shard, so the step is there whole or not at all. The tenant reads the family, which must be
-//!   the model before the step or after it. In the first case it sends the step again.
-//! - Database 0 lies on all shards, so a part of the step may be there. The tenant sends it again, as the manual says.
+//! - A family is on one shard, so the step is atomic. The tenant reads the family, which must match
+//!   the model before or after the step. In the first case it retries.
+//! - Database 0 spans all shards, so the step may be partly applied. The tenant retries it, as the
+//!   manual advises.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,7 +25,7 @@ const FIRST_STEPS: u64 = 12;
 const PAUSE_MS_MAX: u64 = 120;
 /// A command that a dying node has forwarded has reached the leader after this long.
 const IN_FLIGHT: Duration = Duration::from_millis(300);
-/// One step in so many is followed by an audit of its database.
+/// One in this many steps is followed by an audit of its database.
 const AUDITED: u64 = 6;
 
 pub(super) struct Tenant<'j> {
@@ -69,7 +70,7 @@ impl<'j> Tenant<'j> {
         (0..FIRST_STEPS).try_for_each(|_| self.step().map(drop))
     }
 
-    /// Takes steps for as long as `goes_on` says.
+    /// Runs steps while `goes_on` returns true.
     pub(super) fn work(&mut self, goes_on: impl Fn() -> bool) -> Result<(), String> {
         while goes_on() {
             let db = self.step()?;
@@ -140,7 +141,7 @@ impl<'j> Tenant<'j> {
         }
     }
 
-    /// Holds one database against the model, unless it was forgotten.
+    /// Checks one database against the model, unless it was deleted.
     fn audit(&mut self, db: u64) -> Result<(), String> {
         let Some(database) = self.model.databases.get(&db) else { return Ok(()) };
         let seen = audit::read_content(&mut self.client, db)?;
@@ -151,7 +152,8 @@ impl<'j> Tenant<'j> {
         Ok(())
     }
 
-    /// Holds the whole family against the model, and reads each artifact through each node. All nodes are up.
+    /// Checks the whole family against the model, and reads each artifact through each node. All
+    /// nodes must be up.
     pub(super) fn audit_all(&mut self) -> Result<(), String> {
         let seen = audit::read_family(&mut self.client, self.model.root)?;
         self.model.difference(&seen).map_or(Ok(()), Err)?;
@@ -191,7 +193,7 @@ impl<'j> Tenant<'j> {
         content.documents.len() + content.artifacts.len()
     }
 
-    /// Notes what has gone wrong, and returns it with the tenant's name.
+    /// Journals a failure, and returns it prefixed with the tenant's name.
     pub(super) fn blame(&self, why: &str) -> String {
         self.journal.note(&self.name, format!("WRONG: {why}"));
         format!("{}: {why}", self.name)

@@ -1,4 +1,4 @@
-//! What is done to the cluster in a round: an order that makes keys or replicas move, and hits while they do.
+//! One round's disruption: a command that moves keys or replicas, and faults while they move.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::nodes::{NODES, Nodes, members, persist, texts};
 use crate::rng::Rng;
 
-/// Does something to a node, and leaves all nodes running.
+/// Injects a fault into a node, and leaves all nodes running.
 type Hit = fn(&mut Nodes<'_>, usize, &mut Rng) -> Result<(), String>;
 
 /// After these each node has all its data.
@@ -15,9 +15,9 @@ const HITS: [Hit; 6] = [kill, kill, kill, restart, kill_all, kill_all_and_keep_o
 /// These cost a replica, so only one comes in a round, and last.
 const LOSSES: [Hit; 2] = [wipe, replace];
 
-/// Gives the round's order and hits the nodes. The cluster is whole before.
+/// Issues the round's command and injects faults. The cluster must be healthy.
 pub(super) fn upset(nodes: &mut Nodes<'_>, round: u64, rng: &mut Rng) -> Result<(), String> {
-    // These choices are made first, since an order may take any number of attempts.
+    // Draw these first, since the command may take any number of attempts.
     let mut hits = vec![*rng.pick(&HITS)];
     match rng.below(4) {
         0 => hits = vec![*rng.pick(&LOSSES)],
@@ -45,14 +45,14 @@ fn pause(rng: &mut Rng, longest_ms: u64) {
     std::thread::sleep(Duration::from_millis(rng.below(longest_ms)));
 }
 
-/// Has keys move to new shards. Returns the node that steers, and the one that begins the last shard.
+/// Adds shards. Returns the coordinator, and the node that bootstraps the last shard.
 fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
     nodes.shards += 2 + rng.below(2);
     let count = nodes.shards;
     nodes.note(format!("SHARDS {count}"));
     let last_of = |layout: &Value| layout["shards"][count as usize]["nodes"][0].clone();
     let layout = persist(|| {
-        // An order whose answer was lost may have been obeyed.
+        // The command may have taken effect even if its reply was lost.
         let ordered = nodes.call(&["CAIRN.CLUSTER", "SHARDS", &count.to_string()]);
         let layout = nodes.layout()?;
         match last_of(&layout).is_null() {
@@ -63,7 +63,7 @@ fn add_shards(nodes: &mut Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, Strin
     Ok(owned([&layout["shards"][0]["leader"], &last_of(&layout)]))
 }
 
-/// Has a replica move. Returns the node that is to get it, the one that sends it, and the one that steers.
+/// Starts a replica move. Returns its target, its sender and the coordinator.
 fn move_replica(nodes: &Nodes<'_>, rng: &mut Rng) -> Result<Vec<String>, String> {
     let layout = nodes.layout()?;
     let shard = &layout["shards"][1 + rng.below(nodes.shards) as usize];
@@ -84,7 +84,7 @@ fn owned<const N: usize>(ids: [&Value; N]) -> Vec<String> {
 
 fn kill(nodes: &mut Nodes<'_>, at: usize, rng: &mut Rng) -> Result<(), String> {
     nodes.kill(at);
-    // The cluster does not count on a node that is away for more than three seconds.
+    // A node that is down for over three seconds counts as unavailable.
     let longest_ms = if rng.once_in(8) { 4500 } else { 800 };
     pause(rng, longest_ms);
     nodes.up(&[at]);
@@ -126,7 +126,7 @@ fn wipe(nodes: &mut Nodes<'_>, at: usize, rng: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
-/// An empty node comes at another address, and the operator takes the old member out.
+/// An empty node joins at another address, and the old member is removed.
 fn replace(nodes: &mut Nodes<'_>, at: usize, _: &mut Rng) -> Result<(), String> {
     let old = persist(|| nodes.id_of(at))?;
     nodes.kill(at);
@@ -135,7 +135,7 @@ fn replace(nodes: &mut Nodes<'_>, at: usize, _: &mut Rng) -> Result<(), String> 
     nodes.up(&[at]);
     nodes.note(format!("REMOVE {old}"));
     persist(|| match nodes.call(&["CAIRN.RAFT", "REMOVE", &old]) {
-        // An earlier attempt may have been obeyed.
+        // An earlier attempt may have taken effect.
         Err(why) if !why.contains("there is no member") => Err(why),
         _ => Ok(()),
     })
