@@ -1,5 +1,5 @@
-//! Backups of a cluster, and copies of its members: what is restored is a stranger to the cluster that
-//! it came from, and a copied `--dir` takes nobody's place.
+//! Cluster backups and copied members: a restored node does not join its source cluster, and a
+//! copied `--dir` does not displace a member.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("it is text")
 }
 
-/// With the same command line, secret and all, as the members that the backup was taken of.
+/// The restored node uses the source members' command line, including the secret.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -46,7 +46,7 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     let restored = elsewhere.path().join("restored");
     cairn(&["restore", "-q", "--from", &file, "--dir", text(&restored), "--new-cluster"]);
     let mut born = Cluster::plan(elsewhere.path());
-    // What names the cluster that still runs, and what names the new one.
+    // Reuse the running cluster's options with new ports.
     let old = cluster.options(0);
     let first = ports::claim(1);
     let same = old
@@ -68,7 +68,7 @@ fn a_backup_taken_through_a_follower_begins_a_cluster_of_its_own() {
     cluster.assert_equal();
 }
 
-/// As a lone node it has its data to itself, whatever its environment says of a cluster.
+/// A restored standalone node stays separate, whatever cluster options it gets.
 #[test]
 fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
     let scratch = Scratch::new(Medium::Memory);
@@ -124,7 +124,7 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     let port = ports::claim(1);
     let beside = cluster.options(at).in_dir(&copy).set("port", &port.to_string());
     let beside = beside.set("peer-port", &(port + PEERS_ABOVE).to_string());
-    // With its environment, without any, and with what names only itself.
+    // With the original `--join`, with none, and with only its own address.
     let own = format!("127.0.0.1:{}", port + PEERS_ABOVE);
     for beside in [
         beside.clone(),
@@ -138,13 +138,13 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     assert!(!format!("{known:?}").contains(&own), "{known:?}");
     assert_eq!(call_ok(cluster.node(at).address(), &["GET", "key"]).text(), "newer");
 
-    // Where the original is gone it is the member, at another address: that has moved.
+    // Once the original is stopped, the copy counts as the member at a new address.
     cluster.stop(at);
     fs::remove_dir_all(&copy).expect("removed");
     copy_dir(&dir, &copy);
     let moved = beside.start();
     assert_eq!(call_ok(moved.address(), &["GET", "key"]).text(), "newer");
-    // And the original is the copy then.
+    // The original is now refused as the copy.
     let is_known = || {
         let known = call_ok(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
         format!("{known:?}").contains(&own)

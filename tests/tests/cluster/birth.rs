@@ -1,5 +1,4 @@
-//! What an operator sees of a cluster that is not born yet, or born with other options than those of
-//! a later start.
+//! Cluster bootstrap, and restarts with options that differ from the initial ones.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -21,13 +20,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[test]
 fn who_waits_for_others_says_so_at_once_and_stops_in_order() {
     let scratch = Scratch::new(Medium::Memory);
-    // Nobody listens there, and it does not listen for clients before the cluster is born.
+    // The join addresses are unreachable, and the node serves no clients before bootstrap.
     let mut node = Command::new(binary())
         .args(["--memory", "64mb", "--expect", "3"])
         .args(["--cluster-secret", SECRET, "--join", "127.0.0.1:1,127.0.0.1:2", "--dir"])
         .arg(scratch.path())
         .args(["--port", &ports::claim(1).to_string()])
-        // What steers the tests is no option, and would be warned about first.
+        // The tests' environment variables would be logged first, as unknown options.
         .env_clear()
         .env("CAIRN_HTTP_PORT", "no")
         .stderr(Stdio::piped())
@@ -39,13 +38,13 @@ fn who_waits_for_others_says_so_at_once_and_stops_in_order() {
     process::terminate(node.id());
     let status = process::wait(&mut node, PATIENCE).expect("it ends");
     assert!(status.success(), "{status}");
-    // Whoever gives it up has a lone node, as if nothing had been.
+    // After an abandoned bootstrap, the directory works as a standalone node.
     let lone = NodeOptions::new(scratch.path()).start();
     assert_eq!(call_ok(lone.address(), &["SET", "key", "value"]).text(), "OK");
     assert!(!scratch.path().join("node.json").exists());
 }
 
-/// Others would count on it: a cluster could be born with a member that never serves.
+/// Otherwise a cluster could bootstrap with a member that never serves.
 #[test]
 fn a_port_that_is_taken_is_told_before_the_others_are_looked_for() {
     let scratch = Scratch::new(Medium::Memory);
@@ -64,7 +63,7 @@ fn a_cluster_asked_for_without_addresses_is_refused() {
     let refusal = NodeOptions::new(scratch.path()).set("expect", "3").try_start();
     let refusal = refusal.expect_err("it would be alone").text;
     assert!(refusal.contains("--join"), "{refusal}");
-    // An empty disk under the command line with which a cluster began would begin another.
+    // An empty disk with the founder's command line would start a second cluster.
     let refusal = NodeOptions::new(scratch.path()).set("expect", "1").try_start();
     let refusal = refusal.expect_err("there is nothing to begin with").text;
     assert!(refusal.contains("holds nothing"), "{refusal}");
@@ -105,7 +104,7 @@ fn known_ports(cluster: &Cluster, at: usize) -> Vec<u16> {
     ports
 }
 
-/// The peer ports of the nodes' own, in order.
+/// Returns the nodes' actual peer ports, sorted.
 fn peer_ports(cluster: &Cluster) -> Vec<u16> {
     let mut ports: Vec<u16> =
         cluster.addresses().iter().map(|at| at.port() + PEERS_ABOVE).collect();
@@ -137,7 +136,7 @@ fn members_that_come_back_elsewhere_are_the_same_cluster() {
     }
     assert_known(&cluster);
 
-    // One alone, that does not lead and is named by nobody's --join.
+    // Move one follower to an address that is in no node's --join.
     let at = (cluster.leader() + 1) % 3;
     cluster.kill9(at);
     let port = ports::claim(1);
@@ -151,7 +150,7 @@ fn members_that_come_back_elsewhere_are_the_same_cluster() {
     cluster.assert_equal();
 }
 
-/// From the first node that somebody tried to three of them, with all that it had.
+/// A standalone node grows to three nodes and keeps all its data.
 // Promise: failures.md#births-and-addresses
 #[test]
 #[ignore = "slow"]
@@ -168,7 +167,7 @@ fn a_lone_node_grows_into_a_cluster() {
     assert!(refusal.contains("--expect 1"), "{refusal}");
 
     let first = lone.clone().set("expect", "1").start();
-    // It needs nobody else, now and later.
+    // It serves without any peers.
     std::thread::sleep(Duration::from_secs(1));
     let mut conn = first.connect();
     assert_eq!(conn.call(&["SET", "later", "x"]).expect("answered").text(), "OK");
@@ -176,7 +175,7 @@ fn a_lone_node_grows_into_a_cluster() {
     assert_eq!(conn.call(&["DBSIZE"]).expect("answered").int(), Some(5001));
     assert_ne!(first.info("raft_lease_ms"), "0", "{}", first.log());
     first.kill9();
-    // From now on its directory says what it is.
+    // From now on its directory records its membership.
     let later = [1, 2].map(|at| plan.options(at).without("expect"));
     let cluster = Cluster::of([lone].into_iter().chain(later).collect()).started();
     await_voters(&cluster, 0, 3);
@@ -190,8 +189,7 @@ fn a_lone_node_grows_into_a_cluster() {
     cluster.assert_equal();
 }
 
-/// Two disks are gone for good: what is left goes on by itself when it is told to, and a cluster can
-/// begin with it.
+/// After two disks are lost, the last member can be made standalone and found a new cluster.
 // Promise: failures.md#a-majority-that-is-gone
 #[test]
 #[ignore = "slow"]

@@ -1,4 +1,4 @@
-//! Clients of all nodes that wait for the same keys.
+//! Clients of all nodes blocked on the same keys.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ fn who_waits_is_served_in_turn_through_any_node() {
     for (at, conn) in waiting[3..7].iter_mut().enumerate() {
         assert_eq!(second(conn), (at + 3).to_string());
     }
-    // One leaves the line, at a node that does not lead and at one that does.
+    // Disconnected clients leave the wait queue.
     let left = waiting.split_off(7);
     drop(left);
     let waits =
@@ -45,7 +45,7 @@ fn who_waits_is_served_in_turn_through_any_node() {
     assert!(eventually(PATIENCE, || addresses.iter().all(|address| waits(*address))));
     assert_eq!(call_ok(addresses[2], &["RPUSH", "queue", "kept"]).int(), Some(1));
     assert_eq!(call_ok(addresses[0], &["LLEN", "queue"]).int(), Some(1));
-    // And the shapes of all of them, from a node that does not lead.
+    // Other blocking commands, through a follower.
     let follower = addresses[(cluster.leader() + 1) % 3];
     let mut moved = blocked(PATIENCE, follower, &["BLMOVE", "from", "to", "LEFT", "RIGHT", "0"]);
     let mut last = blocked(PATIENCE, follower, &["BZPOPMAX", "set", "0"]);
@@ -58,11 +58,11 @@ fn who_waits_is_served_in_turn_through_any_node() {
     cluster.assert_equal();
 }
 
-/// What became of the jobs.
+/// The jobs that a worker received.
 #[derive(Default)]
 struct Done {
     jobs: BTreeMap<u64, u32>,
-    /// Connections that broke while a worker waited, or an error told it so.
+    /// Pops that ended with a broken connection or an error.
     unknown: u64,
 }
 
@@ -121,7 +121,7 @@ fn workers_at_all_nodes_lose_no_job_when_the_leader_dies() {
                         Err(_) => continue,
                     },
                 };
-                // One of which nothing is known may be there or not.
+                // A push with an unknown outcome may or may not be applied.
                 if at.call(&["RPUSH", "jobs", &job.to_string()]).is_ok_and(|r| !r.is_error()) {
                     acknowledged.push(job);
                     pushed.fetch_add(1, Ordering::Relaxed);

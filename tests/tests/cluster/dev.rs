@@ -15,9 +15,9 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Starts so many nodes and reads what it prints, up to the last line before it waits.
+/// Runs `cairn dev` with `nodes` nodes, and reads its startup output.
 fn dev(dir: &Path, base: u16, nodes: &str) -> (Child, Vec<String>) {
-    // Whoever runs the tests under `nohup` has them ignore SIGHUP, and their children too.
+    // Under `nohup`, children would inherit an ignored SIGHUP.
     let mut child = Command::new("env")
         .arg("--default-signal=HUP")
         .arg(binary())
@@ -116,7 +116,7 @@ fn one_node_grows_into_three_and_none_outlives_the_command() {
     assert!(said.contains("--nodes 3"), "{said}");
 }
 
-/// What it says when it does not come up.
+/// Runs a `cairn dev` that must fail, and returns its standard error.
 fn dev_in_vain(dir: &Path, base: u16, args: &[&str]) -> String {
     let out = Command::new(binary())
         .env("CAIRN_HTTP_PORT", "no")
@@ -134,7 +134,7 @@ fn dev_in_vain(dir: &Path, base: u16, args: &[&str]) -> String {
 fn a_node_that_does_not_start_is_shown_with_its_reason() {
     let scratch = Scratch::new(Medium::Memory);
     let said = dev_in_vain(scratch.path(), ports::claim(3), &["--memory", "1"]);
-    // Each of them fails: whose end is seen first is chance.
+    // All nodes fail, and any may be reported first.
     let is_named = (1..=3).any(|node| said.contains(&format!("node-{node} ended")));
     assert!(is_named && said.contains("--memory"), "{said}");
 }

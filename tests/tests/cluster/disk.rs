@@ -1,5 +1,5 @@
-//! A member whose disk is full: it is not ready while it is, the others go on, and when there is room again
-//! its vote counts as before, without anybody having touched it.
+//! A member with a full disk is not ready while the others keep serving. Once space is freed, it
+//! recovers without intervention.
 
 use std::fs;
 use std::io::Write;
@@ -67,7 +67,7 @@ fn a_member_whose_disk_was_full_counts_again_when_there_is_room() {
     cluster.assert_equal();
 }
 
-/// What the log keeps for members that were away is counted from one run to the next.
+/// The log retention limit applies across restarts.
 // Promise: failures.md#a-member-that-was-away
 #[test]
 #[ignore = "slow"]
@@ -88,7 +88,7 @@ fn the_log_grows_no_further_however_often_a_member_is_started() {
         }
         let held = || node.number("log_held_bytes");
         let is_purged = || {
-            // Each commit lets go of what the one before it has.
+            // Each checkpoint purges the entries that the previous one covers.
             call_ok(node.address(), &["SET", "another", "commit"]);
             held() < KEEP + (2 << 20)
         };

@@ -1,6 +1,6 @@
-//! A short, seeded piece of what `cargo bench -p cairn-tests --bench faults` does for half an hour:
-//! nodes in network namespaces, a leader killed, cut off and paused under a judge; and nodes killed while keys
-//! are spread over shards. Only root can.
+//! A short, seeded subset of the half-hour `cargo bench -p cairn-tests --bench faults`. In network
+//! namespaces, a leader is killed, partitioned and paused, and nodes are killed during resharding.
+//! Requires root.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use cairn_tests::rig::switch::Link;
 use cairn_tests::rng::seeds;
 use cairn_tests::scratch::Medium;
 
-/// Three nodes, and the seed that chance follows from.
+/// Starts three nodes. Also returns the seed.
 fn three_nodes() -> (Scene, u64) {
     three_nodes_with(|_, options| options)
 }
@@ -30,7 +30,7 @@ fn three_nodes_with(adapt: fn(usize, NodeOptions) -> NodeOptions) -> (Scene, u64
 #[test]
 fn writes_that_a_full_cluster_refuses_are_never_seen() {
     let (scene, seed) = three_nodes();
-    // The switch is slow on a busy machine, so the value goes in pieces.
+    // The switch is slow on a busy machine, so write the value in chunks.
     let (leader, piece) = (scene.address(scene.leader()), "v".repeat(200_000));
     for _ in 0..100 {
         call_ok(leader, &["APPEND", "long", &piece]);

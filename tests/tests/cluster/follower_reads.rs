@@ -58,7 +58,7 @@ fn a_follower_answers_each_kind_of_read_with_the_last_write() {
             assert!(say(&mut reader, &read) == say(&mut writer, &read), "{read}");
         });
     }
-    // A node that no leader answers has no fresh state.
+    // A node that cannot reach a leader must not serve linearizable reads.
     let mut reader = cluster.node(0).connect();
     reader.stream().set_read_timeout(Some(Duration::from_millis(700))).unwrap();
     [1, 2].into_iter().for_each(|at| process::pause(cluster.node(at).pid()));
@@ -161,12 +161,12 @@ fn keys_expire_at_a_follower_by_the_leaders_clock() {
     // The first is answered in place, and the second by the router.
     for read in ["PTTL k", "CAIRN.IN 0 PTTL k"] {
         let is_in_order = |follower: &Node| {
-            // A node believes its own clock within a second.
+            // A node trusts its own clock if the skew is under a second.
             wall_clock::set(follower.dir(), "-0.8");
             let left_ms = say(&mut cluster.node(cluster.leader()).connect(), read).int();
             say(&mut follower.connect(), read).int() <= left_ms
         };
-        // Time may go back once, if another node comes to lead.
+        // Time may go back once, after a leader change.
         assert!((0..2).any(|_| at_a_follower(&cluster, is_in_order)), "{read}");
     }
 }

@@ -1,5 +1,6 @@
-//! Nodes that die in the middle of a change, or are down at a start: the cluster heals, and says so while it has not.
-//! The model beside `plan.rs` goes through all steps; here the processes go through some.
+//! Nodes that die during a reconfiguration or are down at startup: the cluster heals, and reports
+//! being degraded until then. The planner's model test covers every step; these cover some with
+//! real processes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -52,7 +53,8 @@ fn await_whole(cluster: &Cluster, through: usize) {
     assert!(eventually(PATIENCE, is_told));
 }
 
-/// It replays the first shard's log from before the keys were spread, and must not take that shard for the only one.
+/// The node replays the first shard's log from before resharding, and must not assume that it is
+/// the only shard.
 #[test]
 #[ignore = "slow"]
 fn a_new_node_counts_all_keys_from_its_first_reply_on() {
@@ -145,7 +147,7 @@ fn a_node_dies_just_after_the_order_to_spread() {
     cluster.kill9(victim);
     await_spread(address, 3, PATIENCE);
     assert_keys(address);
-    // A shard whose leadership is being handed over counts as down for a moment.
+    // A shard briefly counts as down during a leadership transfer.
     assert!(eventually(PATIENCE, || cluster.node(leader).info("shards_short_of_replicas") == "3"));
     let (port, to) = (address.port().to_string(), scratch.path());
     let backup = Command::new(binary()).args(["backup", "--port", &port, "--to"]).arg(to).output();

@@ -1,5 +1,5 @@
-//! Who may be a member: nodes with an operator's certificates in the place of a secret, nobody who
-//! comes back without what it promised, and nobody who was taken out.
+//! Member identity: certificates instead of a secret, and the refusal of removed members and of
+//! voters that lost their state.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn members(status: &Reply) -> Vec<(String, bool)> {
     members.items().iter().map(member).collect()
 }
 
-/// The ids of those who vote, as a node has them.
+/// Returns the voters' ids according to a node.
 pub(crate) fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
     let status = call_ok(cluster.node(at).address(), &["CAIRN.RAFT", "STATUS"]);
     members(&status).into_iter().filter(|(_, votes)| *votes).map(|(node, _)| node).collect()
@@ -40,7 +40,7 @@ pub(crate) fn await_voters(cluster: &Cluster, at: usize, count: usize) {
     assert!(is_known, "node {at} names the voters {:?}", voters(cluster, at));
 }
 
-/// Waits until a node has kept that others count on it.
+/// Waits until a node has persisted that it is a voter.
 fn wait_until_it_votes(dir: &Path) {
     let votes = || {
         let file = std::fs::read_to_string(dir.join("node.json")).unwrap_or_default();
@@ -73,7 +73,7 @@ fn certificates_stand_in_the_place_of_a_secret() {
     found.sort();
     assert_eq!(found, ["11", "12", "13"]);
 
-    // The same certificate with an empty disk: that id has promised what nobody knows any more.
+    // The same certificate with an empty disk: that id's votes and log are lost.
     cluster.kill9(2);
     cluster.wipe(2);
     let refusal = cluster.options(2).try_start().expect_err("it is refused");
@@ -119,7 +119,7 @@ fn a_container_that_is_started_anew_is_no_machine_that_went_down() {
         let is_ready = || is_well(cluster.node(1).address(), &["--ready"]);
         assert!(process::eventually(PATIENCE, is_ready), "{}", cluster.node(1).log());
     }
-    // Nothing tells any more that the machine ran on.
+    // Without this file, the node cannot rule out a reboot.
     cluster.kill9(1);
     std::fs::remove_file(dir.join("running")).expect("removed");
     let words = boot(4);
@@ -149,8 +149,8 @@ fn a_voter_whose_pool_and_log_are_gone_does_not_come_back_under_its_id() {
     cluster.assert_equal();
 }
 
-/// It could only be read, and would answer what has grown old: the others fill it, and if there were
-/// none, its data could still be read.
+/// The member would be read-only and stale, so it refuses to start. Peers can refill it, and its
+/// data stays readable as a standalone node.
 #[test]
 #[ignore = "slow"]
 fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
@@ -187,7 +187,7 @@ fn a_member_whose_snapshots_cannot_be_read_leaves_the_answers_to_the_others() {
     assert!(conn.call(&["SET", "key", "v"]).expect("answered").text().starts_with("MISCONF"));
 }
 
-/// Has a member taken out: not before those who stay have answered the leader.
+/// Removes a member, retrying until the remaining members have answered the leader.
 fn take_out(conn: &mut Conn, id: &str) {
     let mut text = String::new();
     let mut is_out = || {
@@ -206,7 +206,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     let (gone, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = call_ok(cluster.node(gone).address(), &["CAIRN.RAFT", "STATUS"]);
     let id = field(&id, "node").text();
-    // Through any node, by the address that clients have too.
+    // Removal works through any node, and accepts a client address.
     let mut conn = cluster.node(other).connect();
     assert!(
         conn.call(&["CAIRN.RAFT", "REMOVE", "7"]).expect("answered").text().contains("no member")
@@ -216,7 +216,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     take_out(&mut conn, &address);
     assert!(!voters(&cluster, leader).contains(&id));
     call_ok(cluster.node(leader).address(), &["SET", "key", "two of two"]);
-    // Nobody has told it.
+    // The node was down when it was removed.
     cluster.up(gone);
     let said = cluster.node(gone).connect().call(&["SET", "key", "old"]).expect("answered");
     assert!(said.text().contains("this node was taken out"), "{}", said.text());
@@ -227,7 +227,7 @@ fn a_member_is_taken_out_and_a_new_one_comes_in() {
     cluster.assert_equal();
 }
 
-/// One that runs on takes no commands any more, now and after a restart, until it joins anew.
+/// A removed member refuses commands, even after a restart, until it rejoins.
 // Promise: failures.md#a-member-that-has-lost-what-it-promised
 #[test]
 #[ignore = "slow"]
@@ -259,7 +259,7 @@ fn who_was_taken_out_says_so() {
     cluster.assert_equal();
 }
 
-/// What it answers meanwhile is another's to say: its lease ends before it is out.
+/// The leader gives up its lease before it is removed, so it serves no stale reads.
 #[test]
 #[ignore = "slow"]
 fn a_leader_takes_itself_out() {
@@ -304,7 +304,7 @@ fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
     let id =
         field(&call_ok(cluster.node(needed).address(), &["CAIRN.RAFT", "STATUS"]), "node").text();
     cluster.kill9(dead);
-    // It is there for a second more, as far as anybody knows.
+    // A dead member counts as available for another second.
     std::thread::sleep(Duration::from_millis(1500));
     let mut conn = cluster.node(leader).connect();
     let refused = conn.call(&["CAIRN.RAFT", "REMOVE", &id]).expect("answered").text();
@@ -314,7 +314,7 @@ fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
     cluster.assert_equal();
 }
 
-/// A node that dies while it is taken in, and comes back with another new disk, is taken in.
+/// A node that dies while joining can join again with another empty disk.
 #[test]
 #[ignore = "slow"]
 fn a_newcomer_that_dies_keeps_nobody_out() {

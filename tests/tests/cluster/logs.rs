@@ -1,4 +1,4 @@
-//! Nobody reads what the nodes log: that is no reason for anything to stop.
+//! Blocked or broken log output must not stall a node.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 fn nodes_whose_logs_nobody_takes_elect_a_leader_and_stop_in_order() {
     let scratch = Scratch::new(Medium::Memory);
     let plan = Cluster::plan(scratch.path());
-    // A reader that reads nothing, so that the pipe is soon full; one that has gone; a full disk.
+    // A full pipe, a closed pipe and a full disk.
     let ways = ["2> >(exec sleep 20)", "2> >(exec true)", "2>/dev/full"];
     let options = ways.iter().enumerate().map(|(at, way)| {
         let script = format!("exec \"$@\" {way}");

@@ -516,13 +516,13 @@ fn who_was_away_too_long_gets_the_whole_pool() {
         members == 3 && cluster.node(away).info("db0").starts_with("keys=2001,")
     };
     assert!(process::eventually(Duration::from_secs(60), is_in), "{}", cluster.node(away).log());
-    // It heard of its leader before it knew where that is.
+    // The node learned its leader's id before its address.
     call_ok(cluster.node(away).address(), &["SET", "probe", "through the newcomer"]);
     cluster.assert_equal();
 }
 
-/// A command that is applied for longer than followers wait for their leader: nobody else comes to
-/// lead meanwhile, and the others can be asked how they stand.
+/// A command that applies for longer than the election timeout causes no election, and all nodes
+/// keep answering status requests.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[test]
 #[ignore = "slow"]
@@ -530,7 +530,7 @@ fn a_slow_command_deposes_nobody() {
     const MEMBERS: usize = 100_000;
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
-    // What all those sources might take together, if they were not one.
+    // Enough for the size estimate, which counts each source separately.
     plan.set("memory", "8gb");
     let cluster = plan.started();
     let leader = cluster.leader();
@@ -553,7 +553,7 @@ fn a_slow_command_deposes_nobody() {
     };
     let before = terms();
     let few = union(20).1;
-    // As many sources as take some seconds.
+    // Enough sources to take several seconds.
     let sources = (20.0 * 5.0 / few.as_secs_f64()).ceil() as usize;
     let (mut longest, over) = (Duration::ZERO, AtomicBool::new(false));
     let took = std::thread::scope(|scope| {

@@ -71,8 +71,8 @@ fn fill(conn: &mut Conn) {
     assert!(conn.call_all(&sets).expect("answered").iter().all(|reply| reply.text() == "OK"));
 }
 
-/// Has a follower sleep while the cluster grows to `shards`. It finds these requests waiting, each on a connection of
-/// its own; returns their replies.
+/// Pauses a follower while the cluster grows to `shards`, and queues each request on its own
+/// connection. Returns the replies after it resumes.
 fn ask_after_a_pause(cluster: &Cluster, shards: usize, requests: &[&[&str]]) -> Vec<String> {
     let leader = cluster.node(cluster.leader()).address();
     let sleeper = cluster.node((cluster.leader() + 1) % 3);

@@ -1,4 +1,4 @@
-//! Nodes that die just as one of their replicas has ended.
+//! Nodes that crash while removing a replica.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What clients of a node that does not lead are answered: transactions, WAIT, how old a read may
-//! be, pipelines while nodes restart, replies of many megabytes.
+//! Requests through followers: transactions, WAIT, read staleness, pipelines during restarts, and
+//! large replies.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -45,7 +45,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
             assert_eq!(reply.items().len(), transaction.len(), "{ending:?}: {reply:?}");
         }
     }
-    // What is watched still aborts.
+    // Watched keys still abort.
     for transaction in transactions {
         call(&mut conn, "WATCH k");
         call_ok(addresses[follower], &["INCR", "k"]);
@@ -54,7 +54,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
         assert!(call(&mut conn, "EXEC").is_null(), "{transaction:?}");
     }
 
-    // Nothing of it is left with the leader, nor of a client that goes, nor of a node that dies.
+    // The leader drops watches after EXEC, UNWATCH, a disconnect or a node crash.
     let kept = |cluster: &Cluster| cluster.node(leader).info("watching_clients_of_peers");
     let is_gone = |cluster: &Cluster| process::eventually(PATIENCE, || kept(cluster) == "0");
     assert!(is_gone(&cluster), "{}", kept(&cluster));
@@ -77,7 +77,7 @@ fn what_is_no_longer_watched_aborts_nothing() {
     }
 }
 
-/// Neither WATCH, nor one behind an UNWATCH, waits for a leader that does not answer any more.
+/// WATCH does not wait for an unresponsive leader, even after an UNWATCH.
 #[test]
 #[ignore = "slow"]
 fn watch_does_not_wait_for_a_leader_that_is_gone() {
@@ -114,7 +114,8 @@ fn an_empty_transaction_without_a_leader_has_one_reply() {
     cluster.kill9((leader + 2) % 3);
     // A read ends when the node has given its leader up. A write before that would be in doubt for half a minute.
     assert!(call(&mut cluster.node(left).connect(), "GET key").is_error());
-    // What is sent to a leader that has just died may have been executed: the connection is closed.
+    // A request sent to a leader that just died may have been executed, so the connection is
+    // closed.
     let (mut conn, reply) = (0..10)
         .find_map(|_| {
             let mut conn = open(address, PATIENCE).expect("a connection");
@@ -144,7 +145,7 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
         let since = Instant::now();
         assert_eq!(call(&mut conn, "WAIT 3 100").int(), Some(2));
         assert!(since.elapsed() >= Duration::from_millis(100));
-        // What was asked before it is answered meanwhile.
+        // Earlier commands in the pipeline are answered while WAIT blocks.
         let since = Instant::now();
         conn.queue(&["INCR", "counted"]);
         conn.queue(&["WAIT", "3", "1000"]);
@@ -153,13 +154,13 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
         process::assert_in_time(since.elapsed(), Duration::from_millis(900));
         assert_eq!(conn.receive().expect("answered").int(), Some(2));
     }
-    // One that waits is not idle, not even when `timeout` has passed since it was heard of.
+    // A client blocked in WAIT is exempt from the idle `timeout`.
     let mut patient = open(cluster.node(leader).address(), PATIENCE).expect("a connection");
     call(&mut patient, "CONFIG SET timeout 1");
     assert_eq!(call(&mut patient, "WAIT 3 3500").int(), Some(2));
     call(&mut patient, "CONFIG SET timeout 0");
     drop(patient);
-    // Who waits for ever and goes keeps no node from stopping.
+    // An unbounded WAIT ends when its client disconnects, and does not delay shutdown.
     let clients =
         || cluster.node(leader).info("connected_clients").parse::<u32>().expect("a number");
     for asked_behind in [None, Some("PING")] {
@@ -186,7 +187,7 @@ fn wait_is_answered_through_any_node_and_ends_with_its_client() {
     assert_eq!(stays.receive().expect("answered").int(), Some(2));
 }
 
-/// What others write after a client's own write does not keep its WAIT.
+/// WAIT ignores other clients' later writes.
 #[test]
 #[ignore = "slow"]
 fn wait_does_not_wait_for_later_writes() {
@@ -284,9 +285,7 @@ fn pieces_of_a_value_whose_set_was_cut_off_are_freed() {
     cluster.assert_equal();
 }
 
-/// Its leader dies while a long value is on its way there: the connection is closed, and nothing of
-/// its command is left for the next client of the same thread.
-/// More than one record of the log can hold.
+/// The command is larger than one log record.
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
 #[ignore = "slow"]
@@ -323,7 +322,8 @@ fn what_is_left_of_a_lost_command_is_executed_for_nobody_else() {
     assert_eq!(len, Some(0));
 }
 
-/// Kills so many nodes, the leader first. Returns the reply, and the length that the thread's next client finds.
+/// Kills `count` nodes, leader first, during a large SET. Returns the reply, and the length that
+/// the thread's next client finds.
 fn set_long_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Option<i64>) {
     let scratch = Scratch::new(Medium::Memory);
     let mut plan = Cluster::plan(scratch.path());
@@ -351,7 +351,7 @@ fn set_long_value_while_nodes_die(count: usize) -> (std::io::Result<Reply>, Opti
     (reply, call_ok(through, &["STRLEN", "long"]).int())
 }
 
-/// Many long values in one pipeline are not all made at once where the shard is led.
+/// The leader does not materialize all large replies of a pipeline at once.
 #[test]
 #[ignore = "slow"]
 fn a_pipeline_of_long_values_through_a_follower_needs_little_memory() {
@@ -396,11 +396,11 @@ fn a_pipeline_of_long_values_through_a_follower_needs_little_memory() {
     assert!(most < 300 << 20, "{most}");
 }
 
-/// Room that a value of the test below takes.
+/// Value size in the tests below.
 const LONG_BYTES: usize = 48 << 20;
 
-/// A cluster with `long` in it, and a client at a follower that asks for it three times, behind a
-/// write, and takes nothing of that for now; then `long` is overwritten.
+/// Starts a cluster in which a follower's client pipelines a write and three GETs of `long`,
+/// without reading those replies. Then overwrites `long`.
 fn slow_through_a_follower(mut plan: Cluster) -> (Cluster, usize, TcpStream, Vec<u8>) {
     plan.set("memory", "512mb");
     let cluster = plan.started();
@@ -422,18 +422,18 @@ fn slow_through_a_follower(mut plan: Cluster) -> (Cluster, usize, TcpStream, Vec
     (cluster, leader, slow, long)
 }
 
-/// Waits until a pool has the room of the long value again.
+/// Waits until a pool has freed the large value.
 fn insist_on_room(cluster: &Cluster, at: usize, patience: Duration) {
     let used = || cluster.node(at).info("pool_used_bytes").parse::<usize>().expect("a number");
     let is_freed = || {
-        // Commits go on, so that what is dead may be freed.
+        // Keep checkpoints running, so that dead blocks are freed.
         call_ok(cluster.node(at).address(), &["SET", "tick", "x"]);
         used() < LONG_BYTES / 2
     };
     assert!(process::eventually(patience, is_freed), "{} bytes used", used());
 }
 
-/// A client of a follower goes in the middle of a long reply.
+/// A follower's client disconnects in the middle of a large reply.
 #[test]
 #[ignore = "slow"]
 fn what_nobody_fetches_of_a_long_reply_is_forgotten() {
@@ -444,8 +444,7 @@ fn what_nobody_fetches_of_a_long_reply_is_forgotten() {
     insist_on_room(&cluster, leader, Duration::from_secs(45));
 }
 
-/// Nor does a client of a follower hold the leader's pool that takes its long replies slowly; and it
-/// may take nothing for half a minute and more.
+/// A follower's slow client does not pin the leader's pool, and may stall for over half a minute.
 #[test]
 #[ignore = "slow"]
 fn a_slow_client_of_a_follower_holds_no_room_and_is_answered() {
@@ -480,7 +479,7 @@ fn a_read_too_long_to_be_sent_on_is_refused_at_once() {
     assert_eq!(call(&mut conn, "PING").text(), "PONG");
 }
 
-/// What a client with pipelines has seen.
+/// Statistics of a pipelining client.
 #[derive(Default)]
 struct Seen {
     pipelines: u64,
@@ -490,14 +489,14 @@ struct Seen {
     closed: u64,
 }
 
-/// Pipelines, each of so many reads and then so many increments.
+/// The number of reads and then increments in each pipeline.
 type Plan = [(u64, u64); 3];
 const MIXED: Plan = [(200, 0), (0, 20), (100, 20)];
 const READS: Plan = [(500, 0), (500, 0), (500, 1)];
 
-/// Sends pipelines until told to stop: at the first of `addresses`, and at the next when that
-/// closes. Nothing may be answered with an error or in part, and what is not answered at all, which
-/// only one who may move may see, is sent again.
+/// Sends pipelines until stopped, moving to the next address when a connection closes. Errors and
+/// partial replies fail the test. An unanswered pipeline is retried, and is allowed only with
+/// several addresses.
 fn pipelines(id: usize, plan: Plan, addresses: &[SocketAddr], stop: &AtomicBool) -> Seen {
     let (mut seen, mut next) = (Seen::default(), 0);
     let counter = format!("counter-{id}");
@@ -540,8 +539,8 @@ fn pipelines(id: usize, plan: Plan, addresses: &[SocketAddr], stop: &AtomicBool)
     seen
 }
 
-/// All three are stopped and started in turn, then whoever leads, under pipelines at nodes that stay
-/// and of clients that know all nodes: each request is answered.
+/// Restarts each node and then the leader repeatedly. Every pipeline is answered, for clients of
+/// the other nodes and for clients that fail over.
 // Promise: consistency.md#in-a-cluster
 #[test]
 #[ignore = "slow"]
@@ -558,7 +557,7 @@ fn a_rolling_restart_fails_no_pipeline() {
         }
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            // Also when the trouble is one more than the cluster could take.
+            // Stop the clients even on a panic.
             let _stop = super::Stop(&stop);
             let clients: Vec<_> = (0..CLIENTS)
                 .map(|id| {
@@ -589,7 +588,7 @@ fn a_rolling_restart_fails_no_pipeline() {
     cluster.assert_equal();
 }
 
-/// Though its connection does with what is old: what it reads is what EXEC goes by.
+/// Reads after WATCH are linearizable even with READONLY, since EXEC depends on them.
 // Promise: consistency.md#reads
 #[test]
 #[ignore = "slow"]
@@ -647,7 +646,7 @@ fn failover_has_another_node_lead() {
         if !reply.is_error() {
             break;
         }
-        // A young cluster's followers may still be on their way.
+        // A new cluster's followers may still be catching up.
         assert!(start.elapsed() < PATIENCE, "{reply:?}");
     }
     let is_master = || cluster.node(next).info("role") == "master";

@@ -1,4 +1,4 @@
-//! A short, seeded piece of `cargo bench -p cairn-tests --bench faults -- --only tenants`.
+//! A short, seeded subset of `cargo bench -p cairn-tests --bench faults -- --only tenants`.
 
 use cairn_tests::rig::tenants::{Plan, run};
 use cairn_tests::rng::seeds;

@@ -1,5 +1,5 @@
-//! This build beside others in one cluster. `tests/rigs/versions/run` makes them and runs these
-//! tests, which nobody else can: each other build is a released one, or this one with a constant or two changed.
+//! Mixed-version clusters. These tests run only through `tests/rigs/versions/run`, which makes the
+//! other builds: a release, or this build with a constant or two changed.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,10 @@ use cairn_tests::scratch::{Medium, Scratch};
 use super::{Stop, fill};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A pool of so many keys is sent whole: the log keeps less than what they were written with.
+/// Enough keys to outgrow the retained log, which forces a snapshot transfer.
 const KEYS: u64 = 1000;
 
-/// Another build, and what it says that it speaks and writes, a line each.
+/// A build, and the lines of its `--version` output.
 struct Build {
     program: PathBuf,
     says: Vec<String>,
@@ -48,8 +48,8 @@ impl Build {
         version.expect("--version names the engine")
     }
 
-    /// The one that `variable` names, which differs from this one in lines that begin so, and in no
-    /// others.
+    /// Returns the build that `variable` names. Its version lines must differ from ours exactly
+    /// where they start with one of `differs_in`.
     fn other(variable: &str, differs_in: &[&str]) -> Build {
         let program = std::env::var_os(variable);
         let program = program.unwrap_or_else(|| panic!("tests/rigs/versions/run sets {variable}"));
@@ -70,7 +70,7 @@ impl Build {
     }
 }
 
-/// Three nodes that send each other whole pools soon.
+/// Configures three nodes with a short log retention.
 fn plan(scratch: &Scratch) -> Cluster {
     let mut plan = Cluster::plan(scratch.path());
     plan.set("log-keep", "1mb");
@@ -78,17 +78,17 @@ fn plan(scratch: &Scratch) -> Cluster {
     plan
 }
 
-/// What one client wrote, to a key of its own.
+/// One client's writes to its own key.
 struct Written {
     key: String,
     last: u64,
     slowest: Duration,
-    /// Connections closed because nobody knew what became of a write.
+    /// Connections closed because a write's outcome was unknown.
     closed: u64,
 }
 
-/// Writes growing numbers and reads each back, until told to stop. No error is excused, for its node
-/// stays; only a write that was on its way to a leader which goes may have its connection closed.
+/// Writes increasing numbers and reads each back until stopped. Its node stays up, so no error is
+/// allowed, except a closed connection for a write in flight to a stopping leader.
 fn write(key: String, node: SocketAddr, stop: &AtomicBool) -> Written {
     let connect = || open(node, Duration::from_secs(15)).expect("a connection");
     let mut conn = connect();
@@ -117,7 +117,7 @@ fn write(key: String, node: SocketAddr, stop: &AtomicBool) -> Written {
     written
 }
 
-/// A cluster on its way from build to build, and what was acknowledged on it.
+/// A cluster in a rolling upgrade, and its acknowledged writes.
 struct Roll {
     cluster: Cluster,
     written: Vec<Written>,
@@ -130,7 +130,7 @@ impl Roll {
         Roll { cluster, written: Vec::new() }
     }
 
-    /// Does something to node `at`, and lets nobody notice who writes through the others.
+    /// Applies `change` to node `at`, and checks that clients of the other nodes are unaffected.
     fn under_load(&mut self, at: usize, what: &str, change: impl FnOnce(&mut Cluster)) {
         let leads =
             self.cluster.nodes[at].as_ref().is_some_and(|node| node.info("role") == "master");
@@ -144,7 +144,7 @@ impl Roll {
                     scope.spawn(move || write(key, others[client % 2], stop))
                 })
                 .collect();
-            // Also when the change is one more than the cluster could take.
+            // Stop the clients even if `change` panics.
             let until_here = Stop(&stop);
             std::thread::sleep(Duration::from_millis(300));
             change(&mut self.cluster);
@@ -165,7 +165,7 @@ impl Roll {
         self.written.extend(written);
     }
 
-    /// Stops node `at` in order and starts it as `build`.
+    /// Stops node `at` gracefully and restarts it as `build`.
     fn replace(&mut self, at: usize, build: &Build) {
         self.under_load(at, &format!("node {at} replaced"), |cluster| {
             cluster.stop(at);
@@ -176,7 +176,7 @@ impl Roll {
         self.assert_answered(at);
     }
 
-    /// Node `at` gets an empty disk, and its leader's pool. Returns the leader.
+    /// Wipes node `at`, which then gets a snapshot. Returns the leader.
     fn wipe(&mut self, at: usize) -> usize {
         fill(self.cluster.node(at).address(), KEYS, 5);
         let leader = self.cluster.leader();
@@ -193,7 +193,7 @@ impl Roll {
         leader
     }
 
-    /// What is written through node `at` is read through every other.
+    /// Asserts that a write through node `at` is visible through all nodes.
     fn assert_answered(&self, at: usize) {
         let addresses = self.cluster.addresses();
         let value = format!("through node {at}, {} before", self.written.len());
@@ -203,7 +203,7 @@ impl Roll {
         }
     }
 
-    /// Everything that was acknowledged is there, and all three hold the same.
+    /// Asserts that all acknowledged writes are present and the replicas are equal.
     fn assert_kept(self) {
         let addresses = self.cluster.addresses();
         for (at, Written { key, last, .. }) in self.written.iter().enumerate() {
@@ -214,7 +214,7 @@ impl Roll {
     }
 }
 
-/// Waits until node `at` is a voter that has all.
+/// Waits until node `at` is a caught-up voter.
 fn catches_up(cluster: &Cluster, at: usize) -> bool {
     let field = |status: &cairn_tests::resp::Reply, name: &str| {
         let pair = status.items().chunks(2).find(|pair| pair[0].text() == name);
@@ -237,8 +237,8 @@ fn catches_up(cluster: &Cluster, at: usize) -> bool {
     })
 }
 
-/// Each build follows the other's leader, gets the other's pool, and takes the other's place node by
-/// node, back too.
+/// Each build follows the other's leader and installs its snapshot. Rolling upgrade and downgrade
+/// both work.
 // Promise: failures.md#builds-of-different-versions
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -248,7 +248,7 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     let scratch = Scratch::new(Medium::Memory);
     let mut roll = Roll::of(plan(&scratch).started());
     roll.replace(0, &other);
-    // While it was away one of this build came to lead, and leads on.
+    // A node of this build has been the leader since that restart.
     assert_ne!(roll.wipe(0), 0);
     roll.replace(1, &other);
     roll.replace(2, &ours);
@@ -267,7 +267,7 @@ fn a_build_with_a_feature_more_runs_beside_this_one() {
     roll.assert_kept();
 }
 
-/// What a node of the newer wire and one of this build tell of each other.
+/// Whether a log line names both this protocol version and the next.
 fn both_named(log: &str) -> bool {
     let versions = log.lines().filter(|line| line.contains("of the node protocol"));
     versions.into_iter().any(|line| {
@@ -277,8 +277,8 @@ fn both_named(log: &str) -> bool {
     })
 }
 
-/// It is told apart before anything else is read, counted, and told on both sides; a cluster of this
-/// build goes on as if it were down, and takes the node back as this build.
+/// The mismatch is detected before anything else is read, counted, and logged on both sides. The
+/// cluster treats the node as down, and readmits it after a downgrade.
 // Promise: failures.md#builds-of-different-versions
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -330,8 +330,8 @@ fn assert_refused(cluster: &Cluster, with: &str) {
     println!("{}", refusal.text.trim());
 }
 
-/// A build that writes what this one cannot read runs beside it as long as it sends it no pool; its
-/// own data are refused with both formats named, and are none the worse for it.
+/// A build with a newer format interoperates as long as it sends no snapshot. This build refuses
+/// its files, names both formats, and leaves them intact.
 // Promise: failures.md#builds-of-different-versions
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
@@ -345,7 +345,7 @@ fn what_a_newer_format_wrote_is_refused_with_both_formats_named() {
         cluster.stop(0);
         cluster.program_for(0, &ours.program);
         assert_refused(cluster, POOL_REFUSED);
-        // So would the log be if the pool could be read.
+        // The log is refused too.
         let pool = cluster.options(0).dir().join("shard-0.pool");
         let aside = pool.with_extension("aside");
         std::fs::rename(&pool, &aside).expect("moved");
@@ -393,8 +393,8 @@ fn fill_up(cluster: &Cluster, at: usize) -> u64 {
     number("used_memory") * 100 / number("maxmemory")
 }
 
-/// The first released build keeps more of the memory limit back than this one. All members admit the same, so
-/// the last that is upgraded decides; then the released build is refused, and misreads nothing.
+/// The first release reserves more of the memory limit than this build. All members must admit the
+/// same writes, so the limit rises with the last upgrade. The released build then refuses to start.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
@@ -417,7 +417,7 @@ fn the_limit_is_filled_once_no_member_is_of_the_released_build() {
     // The leader lifts the limit a moment after the last upgrade, and a short write may fit before that.
     let takes_more = || fill_up(&cluster, 0) >= 90;
     assert!(eventually(PATIENCE, takes_more), "the old part is kept back still");
-    // Whoever is sent the pool, or starts on its own, goes by the same.
+    // The new limit also holds after a snapshot transfer or a restart.
     cluster.kill9(1);
     cluster.wipe(1);
     cluster.up(1);
@@ -457,8 +457,8 @@ fn no_write_is_lost_while_the_released_build_is_replaced() {
     roll.assert_kept();
 }
 
-/// An entry that the released build cannot execute would end its part in the cluster, or have it hold other
-/// data. So such writes wait until its last member is gone.
+/// An entry that the released build cannot execute would stop it or make it diverge, so such writes
+/// are refused until all members are upgraded.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn what_the_released_build_cannot_execute_waits_until_it_is_gone() {
@@ -632,8 +632,8 @@ fn snapshots_work_whichever_build_coordinates() {
     assert!(coordinators.iter().any(|(_, is_ours)| !is_ours));
 }
 
-/// The released build leaves a snapshot in some shards when its drop is interrupted. A rollback past that snapshot then
-/// blocks all clients for good.
+/// The released build leaves a snapshot in some shards if its drop is interrupted. A rollback past
+/// that snapshot then blocks all clients permanently.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn a_rollback_that_the_released_build_cannot_finish_is_completed() {
@@ -720,8 +720,8 @@ fn the_released_build_is_not_taken_in_after_the_switch() {
     cluster.assert_equal();
 }
 
-/// Nodes of the released build read from their own replicas what their clients were given; this build's ask the
-/// leader, where that is one of them.
+/// Released nodes read deliveries from their own replicas. Nodes of this build ask the leader, if
+/// it runs this build too.
 #[test]
 #[ignore = "tests/rigs/versions/run runs it"]
 fn who_waits_is_served_while_the_released_build_is_replaced() {

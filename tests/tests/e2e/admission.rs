@@ -1,4 +1,4 @@
-//! A full node, a full database and a full cluster do nothing by halves.
+//! Writes stay atomic when a node, a database or a cluster is full.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::shards::{check, said};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const MOVES_JOB: &str = "return redis.call('LPUSH', KEYS[2], redis.call('RPOP', KEYS[1]))";
-/// Deletes its first key, and makes so many strings of 100 KB beside it.
+/// Deletes its key, and creates `ARGV[1]` strings of 100 KB.
 const SWELLS: &str = "redis.call('DEL', KEYS[1]) \
     for n = 1, ARGV[1] do redis.call('SET', KEYS[1] .. n, string.rep('x', 100000)) end return 'done'";
 
@@ -92,7 +92,7 @@ fn a_script_is_refused_at_its_first_write_or_not_at_all() {
         assert_eq!(ask(conn, &["FUNCTION", "LOAD", &library]).text(), "l");
         check(conn, &[(&format!("RPUSH {{q}}long {}", "j".repeat(10_000)), "1")]);
         fill(conn);
-        // With its note it takes more room than it has left.
+        // The push needs more space than the pop has freed.
         let notes_job = "local job = redis.call('RPOP', KEYS[1]) return redis.call('LPUSH', KEYS[2], job .. job)";
         assert_eq!(eval(conn, notes_job, "2 {q}long {q}noted"), "1");
         assert_eq!(eval(conn, MOVES_JOB, "2 {q}jobs {q}taken"), "1");
@@ -110,7 +110,7 @@ fn a_script_is_refused_at_its_first_write_or_not_at_all() {
         }
         check(conn, &[("FCALL careful 2 {q}jobs {q}taken", "OOM *")]);
         check(conn, &[("FCALL bold 2 {q}jobs {q}taken", "2"), ("LLEN {q}jobs", "2")]);
-        // Its neighbours in a pipeline have no part in its refusal.
+        // A refusal does not affect the pipeline's other commands.
         let replies = conn.call_all(&[
             vec!["RPOP", "{q}jobs"],
             vec!["EVAL", SWELLS, "1", "{q}kept", "15"],
@@ -151,7 +151,7 @@ fn a_transaction_is_done_whole_or_refused_whole() {
         commands.push(&["CAIRN.DB", "SNAPSHOT", "s"]);
         assert_eq!(exec(conn, &commands), ["OOM"; 8].join(" "));
         check(conn, &[("LLEN {q}jobs", "4"), ("EXISTS a b", "0")]);
-        // What it has in the end counts.
+        // Only the final size counts.
         commands.pop();
         commands.push(&["DEL", "a", "b", "c", "d", "e", "f"]);
         assert_eq!(exec(conn, &commands), "d OK 1 1 1 1 1 6");

@@ -1,4 +1,4 @@
-//! Nobody gets other bytes of an artifact than were sealed.
+//! Corrupt artifacts are never served.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -67,7 +67,7 @@ fn a_flipped_byte_reaches_no_client_peer_or_backup_and_the_file_is_fetched_anew(
     assert!(mapped(&mut Local::of(cluster.node(0)), "k").1 == *BYTES);
     assert!(mapped(&mut Local::of(cluster.node(1)), "k").1 == *BYTES);
     all_are_whole(&cluster);
-    // Nobody reads this one.
+    // No client reads this copy, so the scrubber must find it.
     cluster.kill9(2);
     cluster.set_for(2, "scrub-rate", "200");
     cluster.up(2);

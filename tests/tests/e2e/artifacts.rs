@@ -22,7 +22,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 use crate::backup::{back_up, cairn, ok, restore, text};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A file that nobody needs is gone after this long.
+/// Time after which an unreferenced file has been deleted.
 const SWEPT: Duration = Duration::from_secs(6);
 
 fn comes_to_have(node: &Node, count: usize) {
@@ -86,7 +86,7 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     ok(&mut conn, &["CAIRN.CREATE", "k", "1"]);
     assert!(conn.call(&["CAIRN.SEAL", "k", "NX"]).expect("answered").is_null());
     assert_eq!(mapped(&mut local, "k").1, b"");
-    // A draft holds its room, and goes with its connection.
+    // A draft reserves its space until its connection closes.
     ok(&mut conn, &["CAIRN.CREATE", "large", "1000000"]);
     assert!(local.call(&["CAIRN.CREATE", "large", "1000000"]).0.starts_with("-OOM"));
     drop(conn);

@@ -1,5 +1,5 @@
-//! `cairn backup` and `cairn restore` around a lone node: what was taken under load is one moment, and
-//! what is not whole becomes no node.
+//! `cairn backup` and `cairn restore` on a standalone node: backups under load are point-in-time
+//! consistent, and incomplete ones are not restored.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ fn at(address: SocketAddr) -> [String; 4] {
     ["--host".into(), host, "--port".into(), port]
 }
 
-/// Takes a backup of the node at `address` into `dir`; the file.
+/// Backs the node at `address` up into `dir`, and returns the file.
 pub(crate) fn back_up(address: SocketAddr, dir: &Path) -> PathBuf {
     let at = at(address);
     let mut args = vec!["backup", "--quiet", "--to", text(dir)];
@@ -93,7 +93,7 @@ fn a_backup_taken_under_load_is_one_moment_of_every_key() {
 
     let dir = there.path().join("new");
     restore(&["--from", text(&file), "--dir", text(&dir)], &[]).expect("it is restored");
-    // The same again would be over a node's data; and a start that is repeated changes nothing.
+    // A second restore would overwrite a node's data. With `--once` it is a no-op.
     let refused = restore(&["--from", text(&file), "--dir", text(&dir)], &[]);
     assert!(refused.expect_err("it has a node").contains("is not empty"));
     restore(&["--from", text(&file), "--dir", text(&dir), "--once"], &[]).expect("nothing to do");
@@ -137,7 +137,7 @@ fn what_is_damaged_cut_or_too_large_becomes_no_node() {
     for (bytes, said) in [(&whole[..whole.len() - 1], "cut short"), (&damaged[..], "is damaged")] {
         assert_no_node(bytes, said, &dir);
     }
-    // From the environment, as an image without a shell is told.
+    // Use environment variables, as an image without a shell does.
     let env = [("CAIRN_RESTORE_FROM", text(&file)), ("CAIRN_DIR", text(&dir))];
     let refused = restore(&[], &[&env[..], &[("CAIRN_MEMORY", "16mb")]].concat());
     assert!(refused.expect_err("it does not fit").contains("--memory"));
@@ -147,7 +147,7 @@ fn what_is_damaged_cut_or_too_large_becomes_no_node() {
     ok(&mut small.connect(), &["SET", "there is", "room"]);
 }
 
-/// Nothing comes of such a backup in `dir`, and it is said what is wrong with it.
+/// Asserts that restoring `bytes` fails with `said` and leaves no node in `dir`.
 #[track_caller]
 pub(crate) fn assert_no_node(bytes: &[u8], said: &str, dir: &Path) {
     let bad = dir.with_extension("bad");
@@ -157,12 +157,12 @@ pub(crate) fn assert_no_node(bytes: &[u8], said: &str, dir: &Path) {
         let refused = refused.expect_err("it is no backup");
         assert!(refused.contains(said) && refused.contains(text(&bad)), "{refused}");
     }
-    // As it was: but for the lock's file, which anybody may have left.
+    // The directory is unchanged, except for the lock file.
     let left = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.file_name());
     assert_eq!(left.collect::<Vec<_>>(), ["cairn.lock"]);
 }
 
-/// As a machine that fails in the middle leaves it.
+/// Simulates a machine failure during a restore.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -194,8 +194,7 @@ fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
     assert_eq!(ok(&mut NodeOptions::new(&dir).start().connect(), &["DBSIZE"]), "50000");
 }
 
-/// Whoever takes a backup and does not go on holds what others overwrite: not for ever, and not in the
-/// way of a full cache.
+/// A stalled backup pins overwritten blocks. It is aborted rather than cause evictions.
 #[test]
 #[ignore = "slow"]
 fn a_backup_that_is_not_taken_gives_way_to_writers() {
@@ -214,7 +213,7 @@ fn a_backup_that_is_not_taken_gives_way_to_writers() {
         taker.call(&["CAIRN.BACKUP", "NEXT"]).expect("answered").bytes().map(<[u8]>::len),
         Some(4368)
     );
-    // What is held and what is new do not fit beside each other.
+    // The pinned and the new data do not both fit.
     let (mut conn, value) = (node.connect(), "y".repeat(400));
     for _ in 0..2 {
         for part in 0..50 {

@@ -1,5 +1,5 @@
-//! Clients that lie, babble, stall or come in thousands: the node answers what Redis answers, its
-//! memory stays bounded, and the others are served meanwhile.
+//! Malformed input, stalled clients and thousands of connections: the node replies as Redis does,
+//! bounds its memory, and keeps serving other clients.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -50,7 +50,7 @@ fn witness(address: SocketAddr, over: &AtomicBool) -> Duration {
     slowest
 }
 
-/// What a node answers to `bytes` before it closes.
+/// Sends `bytes`, and returns everything received until the node closes.
 fn answer(node: &Node, bytes: &[u8]) -> String {
     let mut conn = node.connect();
     // The node may close before all was sent.
@@ -120,8 +120,8 @@ fn before_the_login_only_little_may_be_claimed() {
     assert_eq!(conn.call(&["SET", "a", "b"]).expect("a reply").text(), "OK");
 }
 
-/// Half a gigabyte claimed by each of a hundred clients, a million arguments by another hundred,
-/// none of it sent: claims cost nothing.
+/// A hundred clients each declare 512 MiB, and another hundred a million arguments, without sending
+/// them. Declared lengths allocate nothing.
 // Promise: failures.md#bad-input-and-strangers
 #[test]
 #[ignore = "slow"]
@@ -256,7 +256,7 @@ fn a_client_that_never_reads_is_bounded_and_then_closed() {
             most = most.max(node.anonymous_bytes().saturating_sub(before));
             clients(&node) == 2
         });
-        // Left are the one that watches and the one that set this up.
+        // Only the witness and the setup connection remain.
         eprintln!("a client that never reads: at most {} KiB held for it", most / 1024);
         assert!(most < 64 * MIB, "{} MiB held for a client that does not read", most / MIB);
         assert!(closed, "a client that never reads is never closed");

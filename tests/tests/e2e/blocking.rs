@@ -1,4 +1,4 @@
-//! Clients that wait for keys: who gets what, beside redis-server, and what ends a wait.
+//! Blocked clients: delivery order compared with redis-server, and the ways to unblock.
 
 mod play;
 
@@ -16,11 +16,11 @@ use play::{Play, Server};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Each is a script of its own: `client: command; command`, where a `!` behind the client says that it is
-/// answered in any case. What Redis's own tests of blocking lists and
-/// sorted sets ask for, and what its documentation says of their order.
+/// Scripts with lines of the form `client: command; command`. A `!` after the client means that a
+/// reply always comes. They cover Redis's own tests of blocking lists and sorted sets, and its
+/// documented order.
 const SCRIPTS: &[&str] = &[
-    // There is something at once, in the first of several keys that has any.
+    // An element is available immediately, from the first non-empty key.
     "w: RPUSH l a b c d
      a: BLPOP l 1
      a: BRPOP l 1
@@ -36,7 +36,7 @@ const SCRIPTS: &[&str] = &[
      a: BZPOPMIN none z1 1
      a: BZPOPMAX z1 z2 1
      a: BZMPOP 1 2 z1 z2 MAX COUNT 5",
-    // First come first served; each element goes to one.
+    // First come, first served; each element goes to one client.
     "a: BLPOP l 0
      b: BRPOP l 0
      c: BLPOP l 0
@@ -44,20 +44,20 @@ const SCRIPTS: &[&str] = &[
      w: RPUSH l 2 3 4
      a: BLPOP l 0
      w: LLEN l",
-    // The first of the keys that is written serves, and nobody is served twice.
+    // The first key written serves, and no client is served twice.
     "a: BLPOP x y z 0
      b: BLPOP z y 0
      w: RPUSH y 1 2 3
      w: RPUSH z 4
      w: LRANGE y 0 -1; LRANGE z 0 -1",
-    // What LPUSH with several elements leaves at each end.
+    // LPUSH of several elements, popped from either end.
     "a: BLPOP l 0
      w: LPUSH l foo bar
      w: LRANGE l 0 -1
      a: BRPOP m 0
      w: LPUSH m foo bar
      w: LRANGE m 0 -1",
-    // Pushed and gone again in one transaction: nobody wakes.
+    // A push and a delete in one transaction wake no client.
     "a: BLPOP l 0
      w: MULTI; LPUSH l a; DEL l; EXEC
      w: MULTI; LPUSH l a; DEL l; SET l foo; EXEC
@@ -66,7 +66,7 @@ const SCRIPTS: &[&str] = &[
     "a: BLPOP l 0
      w: MULTI; LPUSH l a; LPUSH l b; LPUSH l c; EXEC
      w: LRANGE l 0 -1",
-    // What brings nothing calls nobody: what comes next is for whoever stood first.
+    // Writes that add nothing keep the order of the wait queue.
     "a: BLPOP l m 0
      b: BRPOP l m 0
      w: LPUSHX l 1; LMOVE none l LEFT LEFT; RPUSH l 2; RPUSH m 3
@@ -78,18 +78,18 @@ const SCRIPTS: &[&str] = &[
     "a: BLPOP l l l 0
      w: RPUSH l a
      w: RPUSH l b; LLEN l",
-    // The next command on the same connection does not get what another waits for.
+    // The pusher's next command cannot take a blocked client's element.
     "a: BLPOP l 0
      w: RPUSH l a; LPOP l; LLEN l; RPUSH l b
      w: LLEN l",
-    // Nobody waits inside a transaction.
+    // Commands do not block inside a transaction.
     "a: MULTI; BLPOP l 0; BRPOP l 0; BLMOVE l m LEFT LEFT 0; BRPOPLPUSH l m 0; BLMPOP 0 1 l LEFT; \
          BZPOPMIN z 0; BZPOPMAX z 0; BZMPOP 0 1 z MIN; EXEC
      w: RPUSH l a b c d e; ZADD z 1 a 2 b 3 c
      a: MULTI; BLPOP l 0; BRPOP l 0; BLMOVE l m LEFT LEFT 0; BRPOPLPUSH l m 0; BLMPOP 0 1 l LEFT; \
          BZPOPMIN z 0; BZPOPMAX z 0; BZMPOP 0 1 z MIN; PING; BLPOP m x; BLPOP z 0; EXEC
      a: LRANGE m 0 -1",
-    // A move feeds whoever waits at its destination.
+    // A move serves clients blocked on its destination.
     "a: BLPOP target 0
      b: BRPOPLPUSH l target 0
      w: RPUSH l foo
@@ -116,7 +116,7 @@ const SCRIPTS: &[&str] = &[
      b: BLPOP l 0
      w: RPUSH l a b c
      w: LRANGE l 0 -1",
-    // A source of another type is one at once; who waits already waits on.
+    // A source of the wrong type is an immediate error, but blocked clients stay blocked.
     "w: SET s x
      a: BLPOP s 0
      a: BLMOVE s t LEFT LEFT 0
@@ -132,7 +132,7 @@ const SCRIPTS: &[&str] = &[
      b: BLPOP k 0
      w: RPUSH k a b
      w: DEL k; ZADD k 1 c",
-    // Keys that come otherwise than by a push.
+    // Keys created by commands other than pushes.
     "a: BLPOP l 0
      b: BLPOP l 0
      w: RPUSH other 1 2 3
@@ -167,11 +167,11 @@ const SCRIPTS: &[&str] = &[
      b: BLPOP l 0
      w: RPUSH l a
      w: RPUSH l b",
-    // What has expired is nothing.
+    // An expired key serves no client.
     "a: BLPOP l 0
      w: MULTI; RPUSH l a; PEXPIREAT l 1; EXEC
      w: RPUSH l b",
-    // Several elements for one, and what is left for the next.
+    // COUNT takes several elements, and the next client gets the rest.
     "a: BLMPOP 0 1 l LEFT COUNT 2
      b: BLMPOP 0 1 l RIGHT COUNT 10
      c: BLPOP l 0
@@ -183,7 +183,7 @@ const SCRIPTS: &[&str] = &[
      b: BRPOPLPUSH l z 0
      c: BRPOPLPUSH l m 0
      w: RPUSH l 1",
-    // The hand-overs that a push sets off are over before the next command of its client.
+    // A push's deliveries finish before the pusher's next command.
     "a: BRPOPLPUSH k3 k2 0
      c: BLMOVE k2 k3 RIGHT RIGHT 0
      e: BLPOP k3 k2 k1 0
@@ -194,19 +194,19 @@ const SCRIPTS: &[&str] = &[
      a: BLMPOP -1 0 l LEFT; BLMPOP 1 0 l LEFT; BLMPOP 1 1 l MID; BLMPOP 1 1 l LEFT COUNT 0
      a: BLMPOP 1 2 l LEFT; BZMPOP 1 1 z LEFT; BZMPOP x 1 z MIN; BZPOPMIN z nan; BRPOPLPUSH a b x
      a: CLIENT UNBLOCK 99999; CLIENT UNBLOCK x; CLIENT UNBLOCK 1 foo; CLIENT UNBLOCK 1 ERROR x",
-    // A wait that is over answers null, each in its own way.
+    // A timeout returns each command's form of null.
     "a!: BLPOP l 0.01
      a!: BLMOVE l m LEFT LEFT 0.01
      a!: BLMPOP 0.01 1 l LEFT
      a!: BZPOPMIN z 0.01
      a!: BZMPOP 0.01 1 z MIN",
-    // WATCH sees what a hand-over changes, and nothing while nobody is served.
+    // WATCH is triggered by a delivery, but not by blocking.
     "a: BRPOPLPUSH src dst 0
      w: WATCH dst; MULTI; GET x; EXEC
      w: WATCH dst; RPUSH src a; MULTI; GET x; EXEC",
 ];
 
-/// Several clients in a scripted order, with redis-server as the judge.
+/// Several clients in a scripted order, with redis-server as the oracle.
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[needs(redis)]
 #[test]
@@ -226,7 +226,8 @@ fn who_waits_is_served_as_by_redis() {
     node.stop();
 }
 
-/// What clients wait for, what is written then, and what redis-server 8.8 has answered each; nothing if it waits on.
+/// Blocking commands, the following writes, and redis-server 8.8's replies; empty if the client
+/// stays blocked.
 const SEVERAL_KEYS: &[(&[&str], &str, &[&str])] = &[
     (&["BLPOP b a 0"], BOTH, &["b 2"]),
     (&["BLPOP b a 0"], "RPUSH a 1; RPUSH b 2", &["a 1"]),
@@ -284,8 +285,8 @@ fn the_first_key_in_the_clients_order_serves() {
     node.stop();
 }
 
-/// Three keys, five clients that wait and one that writes, in any order. Clients wait for several keys only where
-/// the judge `tries_all_keys`.
+/// Generates a random line for three keys, five blocking clients and one writer. Clients block on
+/// several keys only if the oracle `tries_all_keys`.
 fn any_line(rng: &mut Rng, play: &Play, tries_all_keys: bool) -> String {
     let key = |rng: &mut Rng| *rng.pick(&["k1", "k2", "k3"]);
     let end = |rng: &mut Rng| *rng.pick(&["LEFT", "RIGHT"]);
@@ -356,7 +357,7 @@ fn any_order_of_clients_ends_as_in_redis() {
     node.stop();
 }
 
-/// A connection that waits, and its client's number.
+/// Returns a blocked connection and its client id.
 fn blocked(server: &dyn Server, command: &[&str]) -> (Conn, String) {
     let mut conn = Conn::open(server.address()).expect("it listens");
     let id = conn.call(&["CLIENT", "ID"]).expect("answered").text();
@@ -426,7 +427,8 @@ fn what_is_sent_behind_a_blocked_command_has_its_turn() {
     node.stop();
 }
 
-/// Elements that are there are popped at once. The first pop that finds nothing waits, with all behind it.
+/// Available elements are popped at once. The first pop that finds none blocks the rest of the
+/// pipeline.
 #[test]
 fn alike_pops_find_what_is_there_and_the_next_one_waits() {
     let (_scratch, node) = lone_node();
@@ -467,7 +469,7 @@ fn a_stop_closes_who_waits_and_takes_nothing_for_it() {
     node.stop();
 }
 
-/// Workers that wait, and die in the middle of it, and the node too: each job is done once.
+/// Concurrent blocked workers receive each job exactly once.
 // Promise: consistency.md#clients-that-wait-for-a-key
 #[test]
 #[ignore = "slow"]
@@ -535,7 +537,7 @@ fn a_thousand_who_wait_cost_next_to_nothing() {
     node.stop();
 }
 
-/// Redis 7.2 says so; Debian's redis-server is older, and has other words for it.
+/// Expects Redis 7.2's error. Debian's redis-server is older and uses another message.
 #[test]
 #[ignore = "slow"]
 fn who_reads_for_a_group_is_told_when_it_is_gone() {
@@ -546,7 +548,7 @@ fn who_reads_for_a_group_is_told_when_it_is_gone() {
             std::thread::sleep(Duration::from_millis(5));
         }
     };
-    // Whoever waits for a list of that name stands first, and hears nothing.
+    // A client blocked on a list of that name is first in the queue, and is not woken.
     let mut first = node.connect();
     first.queue(&["BLPOP", "s", "0"]);
     first.flush().expect("sent");
@@ -564,7 +566,7 @@ fn who_reads_for_a_group_is_told_when_it_is_gone() {
     }
 }
 
-/// Time alone brings something to who claims; and so does a consumer that gives an entry back.
+/// A blocked CLAIM is served when an entry has been idle long enough, or is released with XNACK.
 #[test]
 #[ignore = "slow"]
 fn who_claims_is_given_what_others_have_left() {

@@ -1,14 +1,14 @@
-//! Images of a running node's disk: what a loss of power would leave, taken while it writes.
+//! Simulates power loss with disk images of a node under write load.
 //!
-//! The node's directory lies on an ext4 in a file, and that file on an xfs that can share blocks
-//! between files: a copy of it takes milliseconds and is the disk at one moment, with whatever the
-//! kernel had not written yet missing. On each image ext4's journal is replayed and a node started,
-//! which must hold everything that had been acknowledged when the copy was begun, and nothing that
-//! had not been sent when it was whole; before and after, `cairn check --deep` must find it sound.
+//! The node's directory is on an ext4 image, stored on an xfs with reflinks. A copy takes
+//! milliseconds and captures the disk at one instant, without the kernel's unwritten pages. On each
+//! image, ext4's journal is replayed and a node is started. It must have every write acknowledged
+//! before the copy began, and none sent after it ended. `cairn check --deep` must pass before and
+//! after.
 //!
-//! [`mixes`] has the power fail at one moment, after runs that were killed.
+//! [`mixes`] simulates a power loss after earlier process kills.
 //!
-//! `tests/rigs/blocks/run` takes 200 images; here it is a handful.
+//! `tests/rigs/blocks/run` takes 200 images; the default is a handful.
 
 mod artifacts;
 mod mixes;
@@ -33,7 +33,7 @@ const ROUND_IMAGES: u64 = 20;
 /// Images taken while it starts again.
 const START_IMAGES: u64 = 3;
 
-/// The disk of a node, inside a file system that shares blocks.
+/// A node's disk, inside a file system with reflinks.
 struct Disk {
     // Dropped in this order.
     ext4: Mounted,
@@ -63,7 +63,7 @@ impl Disk {
         Ok(to)
     }
 
-    /// What a loss of power now would leave.
+    /// Captures the disk as a power loss would leave it now.
     fn image(&self, number: u64, writers: &[Arc<Progress>]) -> Image {
         let start = Instant::now();
         let before: Vec<Moment> = writers.iter().map(|writer| writer.moment()).collect();
@@ -76,7 +76,7 @@ impl Disk {
     }
 }
 
-/// What a run came to.
+/// Statistics of a run.
 #[derive(Debug, Default)]
 struct Tally {
     images: u64,
@@ -86,9 +86,9 @@ struct Tally {
     judged: usize,
     /// Milliseconds that each copy took.
     copy_ms: Vec<f64>,
-    /// Images that a start mended: the log's last batch was cut short.
+    /// Images whose last log batch was torn, and repaired at startup.
     mended: u64,
-    /// What was wrong, image by image.
+    /// The failures, one per image.
     wrong: Vec<String>,
 }
 
@@ -136,7 +136,7 @@ impl Rig {
             node.kill9();
             images
         });
-        // Commits soon or seldom, so that images meet them and long logs alike.
+        // Vary the checkpoint interval, so that images capture both checkpoints and long logs.
         let epoch_ms = *self.rng.pick(&["20", "200", "2000"]);
         let options = self.options(self.disk.ext4.at()).set("epoch-ms", epoch_ms);
         let (disk, rng) = (&self.disk, &mut self.rng);
@@ -214,7 +214,7 @@ fn check(dir: &Path, allowed: &[i32]) -> Result<i32, String> {
     }
 }
 
-/// So many images: `CAIRN_BLOCK_IMAGES`, or a few.
+/// Returns the number of images: `CAIRN_BLOCK_IMAGES`, or `usual`.
 fn images(usual: u64) -> u64 {
     setting("CAIRN_BLOCK_IMAGES").unwrap_or(usual)
 }
@@ -241,8 +241,8 @@ fn no_image_of_the_disk_lacks_what_was_acknowledged() {
     }
 }
 
-/// The images can tell: a node that acknowledges from the page cache lacks writes in them. A start
-/// takes what is there all the same.
+/// Negative control: images of a node that acknowledges from the page cache do lack writes. The
+/// node still starts on them.
 // Promise: consistency.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]

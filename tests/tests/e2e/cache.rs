@@ -1,4 +1,5 @@
-//! A cache that is full: it keeps what is used, whoever leads, and no estimate costs it a write or a key.
+//! A full cache keeps its hot keys across failovers, and overestimates neither refuse writes nor
+//! evict keys.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +34,7 @@ fn warm_up(address: SocketAddr) {
     assert_eq!(LOAD.read(address), 0, "it is not full yet");
 }
 
-/// Has keys evicted before any hot one is read again.
+/// Causes evictions, and then asserts that all hot keys are present.
 fn assert_warm(address: SocketAddr) {
     (4..6).for_each(|round| LOAD.write(address, round));
     let keys = call_ok(address, &["DBSIZE"]).int().expect("a number");
@@ -106,7 +107,7 @@ fn a_cache_is_warm_at_a_new_leader() {
     cluster.assert_equal();
 }
 
-/// HSETs of so many words each, out of 5,000.
+/// Returns HSETs of `words` words each, from a vocabulary of 5,000.
 fn documents(numbers: std::ops::Range<u64>, words: usize) -> Vec<Vec<Vec<u8>>> {
     let document = |n| {
         let mut rng = Rng::new(n);
@@ -116,7 +117,7 @@ fn documents(numbers: std::ops::Range<u64>, words: usize) -> Vec<Vec<Vec<u8>>> {
     numbers.map(document).collect()
 }
 
-/// The bound of their index is several times the limit.
+/// The estimated index size is several times the limit.
 // Promise: consistency.md#when-the-limit-admits-a-write-and-the-pool-has-no-room
 #[test]
 #[ignore = "slow"]
@@ -163,7 +164,8 @@ fn a_full_cache_with_an_index_takes_every_write_and_stays_full() {
     assert!(node.number("used_memory") > 13 << 20, "{}", node.info("used_memory"));
 }
 
-/// Each document's bound had all of the index copied, and a body holds hundreds of documents.
+/// Each document's estimate assumes a copy of the whole index, and a migration batch has hundreds
+/// of documents.
 #[test]
 #[ignore = "slow"]
 fn indexed_documents_move_to_a_shard_that_has_room_for_them() {

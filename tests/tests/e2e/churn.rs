@@ -1,5 +1,4 @@
-//! A node that overwrites its data over and over, in shifting sizes, with snapshots taken and dropped
-//! meanwhile: what it takes stays in proportion to what it holds.
+//! Space usage stays proportional to live data under overwrites of shifting sizes and snapshots.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
 const KEYS: u64 = 6_000;
-/// Slabs that may be part filled, one of each size of block, and what a pool needs to move in.
+/// Allowance for one partly filled slab per block size, and the pool's working space.
 const SPARE_BYTES: u64 = 8 << 20;
 
 fn overwrite(conn: &mut Conn, rng: &mut Rng, typical: u64, count: u64) {
@@ -27,7 +26,7 @@ fn overwrite(conn: &mut Conn, rng: &mut Rng, typical: u64, count: u64) {
     }
 }
 
-/// Waits until slabs hold little more than what lives, and the file little more than slabs.
+/// Waits until slab usage is close to the live data, and the file size close to slab usage.
 fn is_packed(node: &Node, when: &str) {
     let fields = ["pool_bytes", "pool_used_bytes", "pool_live_bytes", "evacuated_blocks"];
     let packed = process::eventually(Duration::from_secs(30), || {
@@ -66,7 +65,7 @@ fn overwriting_in_shifting_sizes_and_dropping_snapshots_leaves_no_holes() {
             node.number("snapshots_kept_bytes") == 0
         }));
         is_packed(&node, "all snapshots dropped");
-        // What it was at its largest is forgotten by the file as well.
+        // The file also shrinks from its peak size.
         conn.call(&["FLUSHALL"]).expect("a reply");
         overwrite(&mut conn, &mut rng, 50, KEYS);
         is_packed(&node, "hardly anything left");

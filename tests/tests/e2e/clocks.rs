@@ -1,4 +1,4 @@
-//! A machine's clock that was ahead, and is set right.
+//! A wall clock that was ahead and is corrected.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::wall_clock;
 
-/// Writes a key that lives for a second, and one until a given time, and looks for them.
+/// Asserts that a relative and an absolute TTL behave correctly.
 fn expires_when_it_says(conn: &mut Conn) {
     let mut call = |words: &[&str]| conn.call(words).expect("a reply");
     let now: i64 = call(&["TIME"]).items()[0].text().parse().expect("seconds");

@@ -1,4 +1,4 @@
-//! Whole nodes under test: real processes, real sockets, real kills.
+//! End-to-end tests with real processes, sockets and kills.
 #![forbid(unsafe_code)]
 
 mod admission;
