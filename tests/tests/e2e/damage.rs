@@ -1,4 +1,4 @@
-//! A pool with a damaged block: what lies in it is an error, everything else is served.
+//! A pool with a corrupt block: accessing its data is an error, and everything else is served.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use cairn_tests::{http, pools, process};
 
 const KEYS: usize = 20_000;
 
-/// Flips a bit of the place in the pool where `text` lies.
+/// Flips a bit of `text` in the first shard's pool.
 fn damage(dir: &Path, text: &str) {
     assert!(damage_pool(&pools::path_of(dir, 0), text), "the value is in the pool");
 }
@@ -47,7 +47,8 @@ fn text(conn: &mut Conn, request: &[&str]) -> String {
 #[test]
 #[ignore = "slow"]
 fn a_damaged_value_is_an_error_and_the_rest_is_served() {
-    // A pool that is never found whole is checked read by read; one that is scrubbed says so.
+    // Until a scrub finds the pool intact, every read is verified. The scrubber also reports the
+    // corruption.
     for rate in ["0", "1000"] {
         let scratch = Scratch::new(Medium::Memory);
         let options =
@@ -103,11 +104,11 @@ fn a_write_that_cannot_be_applied_ends_the_writes_and_not_the_reads() {
     };
     let node = options.start();
     let mut conn = node.connect();
-    // The way to the key is whole, so this is logged; the field's block is not.
+    // The path to the key is intact, so this is logged; the field's block is corrupt.
     let reply = text(&mut conn, &["HSET", "hash", "field:777", "new"]);
     assert!(reply.starts_with("MISCONF") && reply.contains("checksum"), "{reply}");
     check(&node);
-    // The log has it still, so a start comes to the same end.
+    // The entry is still in the log, so a restart halts in the same way.
     let node = node.kill9().start();
     check(&node);
 }
@@ -121,7 +122,7 @@ fn the_figures_of_a_node_are_those_of_all_its_shards() {
     let node = options.set("http-port", "0").expecting(Fault::Corruption).start();
     await_spread(node.address(), 2, PATIENCE);
     let mut conn = node.connect();
-    // The key lies in the first half of the slots, so a sound pool is scrubbed after its own.
+    // The key is in the first half of the slots, so an intact pool is scrubbed after its own.
     (0..2000).for_each(|i| conn.queue(&["HSET", "b", &format!("f{i}"), &format!("content-{i}-")]));
     conn.settle(2000);
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "kept"]), "OK");
@@ -204,7 +205,7 @@ fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
         assert!(clear.len() > 1 || live < 400_000, "{live} bytes stay");
         assert_eq!(text(&mut conn, &["SET", "key:778", "new"]), "OK");
         assert_eq!(node.info("stopped"), "");
-        // What is lost is lost once: a start goes on from there.
+        // The blocks leak only once, and a restart works normally.
         let node = node.kill9().start();
         let mut conn = node.connect();
         assert_eq!(text(&mut conn, &["GET", "key:778"]), "new");

@@ -1,4 +1,4 @@
-//! Names of databases and branches, wherever a number may stand.
+//! Database and branch names, which are accepted wherever a number is.
 
 use cairn_client::{Client, Error};
 use cairn_tests::cluster::{Cluster, await_spread, blocked, call_ok, open};
@@ -157,7 +157,7 @@ fn names_outlive_a_rollback_a_kill_a_backup_and_an_export() {
     cairn(&["export", text(&dir("rdb")), "--host", "127.0.0.1", "--port", &port])
         .expect("exported");
     let imported = NodeOptions::new(&dir("imported")).start();
-    // This name lies in the slot of "ada", and takes the number that "ada" has in the file.
+    // This name hashes to the slot of "ada", and takes the number that "ada" has in the file.
     check(&mut imported.connect(), &[("SELECT n12304", "OK")]);
     cairn(&["import", text(&dir("rdb")), "--to", &imported.address().to_string()])
         .expect("imported");
@@ -225,7 +225,7 @@ fn all_nodes_agree_on_names_that_are_made_while_their_slots_move() {
         }
     });
     check(&mut conns[1], &[("INCR n", "1")]);
-    // The restarted node has kept no answers.
+    // The restarted node has an empty name cache.
     cluster.kill9(0);
     cluster.up(0);
     for name in &names {

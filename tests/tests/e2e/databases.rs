@@ -1,4 +1,4 @@
-//! A database for each agent: homes, snapshots and branches, on a lone node and while they move between shards.
+//! A database per agent: homes, snapshots and branches, on a standalone node and during migration.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -114,7 +114,7 @@ fn those_who_watch_or_wait_notice_a_rollback() {
     check(&mut conn, &[("CAIRN.DB ROLLBACK s", "OK")]);
     assert_eq!(texts(waiting.receive().expect("served").items()), ["jobs", "a"]);
     assert!(pipeline(&mut watcher, ["MULTI", "SET x 1", "EXEC"])[2].is_null());
-    // A script is tried out, and no state can be kept meanwhile.
+    // A script runs speculatively, so its transaction cannot take a snapshot.
     let tried = pipeline(&mut conn, ["MULTI", "EVAL return(1) 0", "CAIRN.DB SNAPSHOT t", "EXEC"]);
     assert!(tried[3].items()[1].text().starts_with("ERR a transaction with a script"));
     let tried =

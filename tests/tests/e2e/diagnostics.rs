@@ -1,5 +1,5 @@
-//! LATENCY, MEMORY, MODULE, SAVE, REPLICAOF, CLUSTER and DEBUG, as tools and test suites use them: beside
-//! redis-server's answers where those are not about its insides.
+//! LATENCY, MEMORY, MODULE, SAVE, REPLICAOF, CLUSTER and DEBUG, as tools and test suites use them.
+//! Replies are compared with redis-server's unless they expose its internals.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use cairn_tests::resp::{Conn, Reply};
 use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::tools;
 
-/// Answered alike, byte for byte.
+/// Commands whose replies must match byte for byte.
 const ALIKE: &[&str] = &[
     "DEBUG PROTOCOL string",
     "DEBUG PROTOCOL integer",
@@ -71,7 +71,7 @@ fn tools_are_answered_as_by_redis() {
     }
 }
 
-/// Clients look among the modules before they search. Redis without modules lists none.
+/// Clients check the module list before they search. Redis without modules lists none.
 #[test]
 fn what_is_built_in_is_listed_as_a_module() {
     let (_scratch, node) = lone_node();
@@ -80,7 +80,7 @@ fn what_is_built_in_is_listed_as_a_module() {
     assert!(modules.items().iter().any(is_search), "{modules:?}");
 }
 
-/// A reply with its sets and flags in an order of their own.
+/// Formats a reply with its sets and flags sorted.
 fn ordered(reply: &Reply) -> String {
     let mut parts: Vec<String> = reply.items().iter().map(ordered).collect();
     // The notes of a key specification are prose, in each server's own words.
@@ -94,7 +94,7 @@ fn ordered(reply: &Reply) -> String {
     parts.join(" ")
 }
 
-/// What COMMAND says of each command and subcommand, by name.
+/// Returns the COMMAND entry of each command and subcommand, by name.
 fn commands(conn: &mut Conn) -> BTreeMap<String, [Reply; 9]> {
     let mut found = BTreeMap::new();
     let mut left = conn.call(&["COMMAND"]).expect("answered").items().to_vec();
@@ -113,7 +113,7 @@ fn is_newly_for_scripts(name: &str) -> bool {
     waits.contains(&name)
 }
 
-/// Arity, flags, keys, categories and hints: proxies and clients go by them.
+/// Arity, flags, keys, categories and hints must match, since proxies and clients rely on them.
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -129,8 +129,9 @@ fn every_command_and_parameter_of_redis_is_known() {
     for (name, wanted) in commands(&mut theirs) {
         let about = known.get(&name).unwrap_or_else(|| panic!("{name} is not known"));
         for (part, (about, wanted)) in about.iter().zip(&wanted).enumerate() {
-            // WITHSCORE came with Redis 7.2, and Debian's is older. There scripts may not call what waits. Redis
-            // tells clients to divide what sets all keys or none: before 8 of MSETNX, since then of MSETEX.
+            // Debian's Redis predates 7.2, which added WITHSCORE and allowed blocking commands in
+            // scripts. Redis also hints that clients may split an atomic multi-key set: MSETNX
+            // before version 8, and MSETEX since.
             let is_known = match part {
                 1 => ["zrank", "zrevrank"].contains(&&*name),
                 2 | 6 => is_newly_for_scripts(&name),
@@ -181,7 +182,7 @@ fn what_takes_long_is_found_by_its_kind() {
     assert!(ask("LASTSAVE").int().expect("a time") > 1_700_000_000);
 }
 
-/// Clients that keep what they have read ask for 7.4 at the least.
+/// Client-side caching libraries require version 7.4 or later.
 #[test]
 fn the_version_is_the_same_everywhere() {
     let (_scratch, node) = lone_node();
@@ -193,7 +194,7 @@ fn the_version_is_the_same_everywhere() {
     assert_eq!(node.info("redis_version"), "8.8.0");
 }
 
-/// As Redis counts: what never ran is no call.
+/// As in Redis, a rejected command does not count as a call.
 #[test]
 fn what_is_refused_before_it_runs_is_counted() {
     let (_scratch, node) = lone_node();

@@ -1,4 +1,4 @@
-//! Clients of Redis Cluster at the direct port: they find every key by themselves, wherever its shard is led.
+//! Redis Cluster clients on the direct port find every key at its shard's leader.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -43,7 +43,7 @@ pub(crate) fn with_direct_ports(scratch: &Scratch) -> (Cluster, u16) {
     (cluster.started(), first)
 }
 
-/// Waits until data lie over so many shards, and no other node has begun to lead one for a while.
+/// Waits until there are `count` data shards and their leaders are stable.
 pub(crate) fn await_calm(cluster: &Cluster, count: usize) {
     let address = cluster.node(0).address();
     let (mut before, mut since) = (Vec::new(), Instant::now());
@@ -99,7 +99,7 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
         let words: Vec<&str> = command.split(' ').collect();
         conn.call(&words).expect("answered").text()
     };
-    // Its node has heard where the others are reached.
+    // Wait until the node knows its peers' direct ports.
     let moved = format!("MOVED 12182 127.0.0.1:{}", port + leader as u16);
     assert!(eventually(PATIENCE, || ask("GET foo") == moved), "{}", ask("GET foo"));
     let role = |at: usize| open(at).call(&["ROLE"]).expect("answered").items()[0].text();
@@ -110,13 +110,14 @@ fn who_asks_the_wrong_node_is_sent_to_the_leader() {
     assert!(ask("FLUSHALL").starts_with("READONLY"));
     assert!(ask("MGET foo bar").starts_with("CROSSSLOT"));
     assert_eq!(open(leader).call(&["SET", "foo", "1"]).expect("answered").text(), "OK");
-    // Who reads what a replica has is not sent away.
+    // READONLY reads are not redirected.
     assert_eq!(ask("READONLY"), "OK");
     assert!(eventually(PATIENCE, || ask("GET foo") == "1"));
     assert_eq!(ask("SET foo 2"), moved);
     assert_eq!(ask("READWRITE"), "OK");
     assert_eq!(ask("GET foo"), moved);
-    // The port for all clients leads those of Redis Cluster here, and is otherwise none of it.
+    // The main port answers CLUSTER SLOTS with the direct ports, but is otherwise not in cluster
+    // mode.
     let mut plain = cluster.node(follower).connect();
     let slots = plain.call(&["CLUSTER", "SLOTS"]).expect("answered");
     assert_eq!(slots.items()[0].items()[2].items()[1].int(), Some(i64::from(port) + leader as i64));
@@ -141,8 +142,8 @@ fn a_lone_node_is_a_whole_cluster_by_itself_and_stays_the_same_node() {
     assert_eq!((before.len(), id()), (40, before));
 }
 
-/// Who subscribes at every node, as clients of Redis Cluster do for events of keys, hears each once; at the other
-/// port every node tells all.
+/// Redis Cluster clients subscribe to keyspace events on every node, and must get each once. On the
+/// main port, every node sends all events.
 #[test]
 fn events_of_keys_are_told_at_the_direct_port_by_their_leader() {
     const EVENTS: u32 = 20;
@@ -169,7 +170,7 @@ fn events_of_keys_are_told_at_the_direct_port_by_their_leader() {
             let event = ordinary.receive().expect("every node tells it");
             assert_eq!(event.items()[2].text(), format!("__keyspace@0__:key:{number}"));
         }
-        // What there was to tell was told to both.
+        // By now any events have been sent to both connections.
         direct.queue(&["PING"]);
         direct.flush().expect("it is taken");
         let next = || direct.receive().expect("told or answered").items().len();

@@ -1,5 +1,5 @@
-//! Arguments of the commands that the server answers itself, at the lengths and numbers around each inner limit. The
-//! engine's own test of that name walks all other commands.
+//! Boundary lengths and numbers for the commands that the server handles itself. The engine has a
+//! matching test for all other commands.
 
 use cairn_engine::LIMITS;
 use cairn_tests::node::lone_node;
@@ -26,7 +26,7 @@ const REQUESTS: &[&str] = &[
     "CAIRN.CREATE a 2; CAIRN.WRITE a # v; CAIRN.SEAL a; CAIRN.READ a # 1; CAIRN.READ a 1 #; CAIRN.READ a # #",
 ];
 
-/// Writes of each type, behind a change to a limit of its encodings.
+/// Writes of each type, run after changing an encoding limit.
 const WRITES: &str = "HSET h f v; SADD s 1; SADD s m; ZADD z 1 m; RPUSH l a b; XADD x MAXLEN ~ 1 * f v; \
                       XINFO STREAM x; PFADD p a; DEL h s z l x p";
 

@@ -12,7 +12,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const MEMORY: &str = "20mb";
 const VALUE_BYTES: usize = 1000;
-/// Keys of that size that fit in it, and more.
+/// More keys of that size than fit in the limit.
 const FULL: usize = 21_000;
 
 fn node(medium: Medium, policy: &str) -> (Scratch, Node) {
@@ -67,7 +67,7 @@ fn text(conn: &mut Conn, words: &[&str]) -> String {
 /// Makes the nth command of a kind.
 type Command<'a> = dyn Fn(u64) -> Vec<String> + 'a;
 
-/// As Redis fills its own: whoever gives a node so much memory has it for data.
+/// As in Redis, the whole limit is available for data.
 #[test]
 #[ignore = "slow"]
 fn nothing_is_refused_before_the_limit_is_filled() {
@@ -121,8 +121,8 @@ fn every_evicting_policy_stays_writable_for_several_times_the_limit() {
     }
 }
 
-/// Tiny keys, of which thousands go at once, and each takes copies of the way to it; several times
-/// what fits, while others are read and deleted.
+/// Thousands of tiny keys are evicted at once, each copying its tree path. Writes several times the
+/// capacity, mixed with reads and deletes.
 #[test]
 #[ignore = "slow"]
 fn tiny_keys_are_evicted_without_a_halt() {
@@ -147,7 +147,7 @@ fn tiny_keys_are_evicted_without_a_halt() {
     assert!(evicted != "0" && kept > 100_000, "{kept} kept, {evicted} evicted");
 }
 
-/// Each on a node of its own: what is of all sizes leaves room between slabs that nothing uses.
+/// Uses a new node per command, since mixed sizes would fragment the slabs.
 #[test]
 #[ignore = "slow"]
 fn collections_and_transactions_find_room_too() {
@@ -190,7 +190,7 @@ fn large_values_and_copies_find_room_too() {
     for n in 0..60 {
         assert_eq!(text(&mut conn, &["SET", &format!("large{n}"), &large]), "OK");
         int(&mut conn, &["SETRANGE", &format!("far{n}"), "1000000", "x"]);
-        // Its source may be what goes.
+        // The source may have been evicted.
         int(&mut conn, &["COPY", &format!("large{n}"), "copy", "REPLACE"]);
     }
     let whole = "z".repeat(65 << 20);
@@ -199,8 +199,8 @@ fn large_values_and_copies_find_room_too() {
     assert!(int(&mut conn, &["DBSIZE"]) > 1);
 }
 
-/// Commands of all families and sizes, the sizes shifting as they go; what is refused is refused as
-/// full memory is, and the node serves on, whatever its pool is torn into.
+/// Runs commands of all families with shifting sizes. Only OOM errors are allowed, and the node
+/// must keep serving however fragmented its pool is.
 fn serves_on(memory: &str, policy: &str, commands: u64, seed: u64) {
     println!("{memory}, {policy}, seed {seed}");
     let (_scratch, node) = node_with(Medium::Memory, memory, policy);
@@ -267,7 +267,7 @@ fn a_torn_pool_serves_on() {
     }
 }
 
-/// The pool's file follows a lower limit, and what is left of the data is packed.
+/// Lowering the limit compacts the data and shrinks the pool file.
 #[test]
 #[ignore = "slow"]
 fn a_lower_limit_gives_memory_back() {
@@ -282,19 +282,19 @@ fn a_lower_limit_gives_memory_back() {
         let arrived = process::eventually(Duration::from_secs(30), is_there);
         assert!(arrived, "{:?}", fields.map(|field| (field, number(node, field))));
     };
-    // While it runs, with a policy that makes room.
+    // At runtime, with an evicting policy.
     let (_scratch, node) = node_with(Medium::Memory, "96mb", "allkeys-random");
     let mut conn = node.connect();
     assert_eq!(count_refused(&mut conn, &sets(0..4 * FULL, "a", &[])), 0);
     assert!(number(&node, "pool_bytes") > 80 << 20);
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "32mb"]), "OK");
     follows(&node, 32 << 20);
-    // It is raised, beyond what it was, and all of it is of use.
+    // Raise the limit above its initial value: all of it is usable.
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory", "128mb"]), "OK");
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory-policy", "noeviction"]), "OK");
     assert_eq!(text(&mut conn, &["FLUSHALL"]), "OK");
     assert_eq!(count_refused(&mut conn, &sets(0..4 * FULL, "b", &[])), 0);
-    // Nine keys of ten go, evenly: each slab is left with some.
+    // Delete nine keys in ten evenly, so that every slab keeps some.
     let keys: Vec<Vec<String>> = (0..4 * FULL)
         .filter(|n| n % 10 != 0)
         .map(|n| vec!["DEL".to_owned(), format!("b:{n}")])
@@ -320,7 +320,7 @@ fn keeps_hot_keys(policy: &str, more: &[&str]) {
     let hot = sets(0..500, "hot", more);
     assert_eq!(count_refused(&mut conn, &hot), 0);
     for round in 0..16 {
-        // What was used when is told apart by the second.
+        // Access times have a resolution of one second.
         std::thread::sleep(Duration::from_millis(400));
         for _ in 0..3 {
             let reads: Vec<_> = (0..500).map(|n| vec!["GET".into(), format!("hot:{n}")]).collect();
@@ -355,7 +355,8 @@ fn volatile_lru_keeps_what_is_used() {
     keeps_hot_keys("volatile-lru", &["EX", "1000"]);
 }
 
-/// What snapshots keep takes room from a cache. Keys go for that too, and no write is refused.
+/// Blocks retained by snapshots reduce a cache's capacity. Keys are evicted for them, and no write
+/// is refused.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -367,7 +368,7 @@ fn a_cache_with_snapshots_takes_every_write() {
             let keys = round * 20_000..(round + 1) * 20_000;
             let refused = count_refused(&mut conn, &sets(keys.clone(), "key", &["EX", "10000"]));
             assert_eq!(refused, 0, "{policy}, {rounds} {round}");
-            // What was written last is there, and not only what a snapshot sees.
+            // The latest writes must be kept too, not only keys shared with a snapshot.
             let name = |n: usize| format!("key:{}", keys.end - 1 - n);
             let kept: i64 = (0..1000).map(|n| int(&mut conn, &["EXISTS", &name(n)])).sum();
             assert!(kept > 500, "{policy}, {rounds} {round}: {kept} of the last 1000 keys");
@@ -382,12 +383,13 @@ fn a_cache_with_snapshots_takes_every_write() {
                 assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", &name(round - 2)]), "OK");
             }
         }
-        // And with two that nobody drops.
+        // Then with two permanent snapshots.
         (10..16).for_each(|round| write(round, "last round"));
     }
 }
 
-/// No eviction gives room at first, so the pool grows. Else each new key would push out the last ones.
+/// Evictions free nothing at first, so the pool grows. Otherwise each new key would evict the
+/// latest ones.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -405,7 +407,7 @@ fn a_full_cache_keeps_new_keys_beside_a_snapshot() {
     }));
 }
 
-/// Long values are freed in the background, and no further key must go for their room meanwhile.
+/// Large values are freed in the background, which must not cause further evictions.
 #[test]
 #[ignore = "slow"]
 fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
@@ -425,7 +427,7 @@ fn a_cache_of_long_values_stays_full_beside_a_snapshot() {
     }
 }
 
-/// Where no key may go that would give room, the error names what does, and so does MEMORY DOCTOR.
+/// When eviction cannot free space, the error and MEMORY DOCTOR advise dropping snapshots.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -443,7 +445,7 @@ fn who_is_refused_for_snapshots_is_told() {
     println!("{refusal}");
     let advice = "drop some (CAIRN.SNAPSHOT LIST, CAIRN.SNAPSHOT DROP) or raise maxmemory";
     assert!(refusal.starts_with("OOM snapshots keep ") && refusal.ends_with(advice), "{refusal}");
-    // What a node says of itself is some moments old.
+    // The node's statistics lag slightly.
     assert!(process::eventually(Duration::from_secs(5), || {
         let doctor = text(&mut conn, &["MEMORY", "DOCTOR"]);
         doctor.starts_with("Snapshots keep ") && doctor.contains("SNAPSHOT DROP")
@@ -454,7 +456,7 @@ fn who_is_refused_for_snapshots_is_told() {
     }));
 }
 
-/// Where blocks of all sizes lie, what is free behind a snapshot is torn.
+/// With mixed block sizes, a snapshot leaves the free space fragmented.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -468,7 +470,7 @@ fn a_small_cache_says_that_snapshots_hold_its_room() {
     for number in 0..20_000 {
         assert_eq!(set(&mut conn, number), "OK");
     }
-    // Each snapshot sees the keys that could have gone for new ones.
+    // Each snapshot retains the keys that could otherwise be evicted.
     let mut replies = (20_000..100_000).map(|number| {
         if number % 500 == 0 {
             text(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", &number.to_string()]);
@@ -489,7 +491,7 @@ fn volatile_policies_spare_keys_without_a_deadline() {
         let mut conn = node.connect();
         assert_eq!(count_refused(&mut conn, &sets(0..3000, "stays", &[])), 0);
         assert_eq!(count_refused(&mut conn, &sets(0..FULL, "goes", &["EX", "1000"])), 0);
-        // Until only those are left that must stay.
+        // Continue until only keys without a TTL are left.
         let refused = count_refused(&mut conn, &sets(3000..FULL, "stays", &[]));
         assert!(refused > 0, "{policy}");
         let keys = int(&mut conn, &["DBSIZE"]);
@@ -509,7 +511,7 @@ fn volatile_ttl_takes_the_nearest_deadlines() {
         let name = format!("group{n}");
         assert_eq!(count_refused(&mut conn, &sets(0..4500, &name, &["EX", &seconds])), 0);
     }
-    // Of 18,000 the nearest deadlines are those of the last group.
+    // Of the 18,000 keys, the last group has the shortest TTLs.
     assert_eq!(count_refused(&mut conn, &sets(0..2500, "new", &[])), 0);
     let count = |conn: &mut Conn, name: &str| -> i64 {
         (0..4500).map(|n| int(conn, &["EXISTS", &format!("{name}:{n}")])).sum()
@@ -559,7 +561,7 @@ fn noeviction_refuses_writes_and_nothing_else() {
     let reply = format!("{:?}", conn.call(&["EXEC"]).expect("a reply"));
     assert!(reply.contains("OOM"), "{reply}");
     assert_eq!(int(&mut conn, &["EXISTS", "k"]), 0);
-    // Reads, deadlines and deletes go on.
+    // Reads, expiry and deletes still work.
     assert_eq!(text(&mut conn, &["HGET", "h2", "f2"]).len(), VALUE_BYTES);
     assert_eq!(int(&mut conn, &["PEXPIRE", "h3", "1"]), 1);
     for n in 4..60 {
@@ -572,7 +574,7 @@ fn noeviction_refuses_writes_and_nothing_else() {
     assert_eq!(node.info("evicted_keys"), "0");
 }
 
-/// One command or many, with deadlines or without: what frees is never refused for lack of room.
+/// Deletes never get OOM: in one command or many, with or without TTLs.
 // Promise: consistency.md#memory-limit-and-eviction
 #[test]
 #[ignore = "slow"]
@@ -633,14 +635,14 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
         assert!(reply.starts_with("ERR CONFIG SET failed"), "{reply}");
         assert!(reply.contains(reason), "{reply}");
     }
-    // A replay admits what was admitted, though the command line says less.
+    // A replay admits the same writes, although the command line has a lower limit.
     let node = node.kill9().start();
     let mut conn = node.connect();
     assert_eq!(int(&mut conn, &["DBSIZE"]), 2 * FULL as i64);
     assert_eq!(node.info("maxmemory"), (20 << 20).to_string());
     assert_eq!(text(&mut conn, &["SET", "c", "x"]), OOM);
     assert_eq!(int(&mut conn, &["DEL", "a:1"]), 1);
-    // From here on keys go until the rest fits.
+    // From here on, keys are evicted until the rest fits.
     assert_eq!(text(&mut conn, &["CONFIG", "SET", "maxmemory-policy", "allkeys-random"]), "OK");
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(count_refused(&mut conn, &sets(0..FULL, "c", &[])), 0);
@@ -652,7 +654,7 @@ fn the_limit_changes_while_running_and_outlives_a_kill() {
     assert!(int(&mut conn, &["DBSIZE"]) < FULL as i64);
 }
 
-/// Else what it deleted would be gone, and nothing in its place.
+/// Otherwise its delete would be applied without its replacement.
 // Promise: consistency.md#transactions-and-watch
 #[test]
 fn a_transaction_on_a_full_node_does_all_or_nothing() {
@@ -663,7 +665,7 @@ fn a_transaction_on_a_full_node_does_all_or_nothing() {
     let value = "x".repeat(VALUE_BYTES);
     let transaction: [&[&str]; 5] =
         [&["MULTI"], &["DEL", "session"], &["GET", "session"], &["SET", "new", &value], &["EXEC"]];
-    // By itself, in one go, and behind what deletes nothing.
+    // Unpipelined, pipelined, and after a no-op delete.
     for before in [None, Some(0), Some(1)] {
         let replies: Vec<_> = if let Some(deletes) = before {
             (0..deletes).for_each(|_| conn.queue(&["DEL", "none"]));
@@ -687,7 +689,7 @@ fn a_transaction_on_a_full_node_does_all_or_nothing() {
     );
 }
 
-/// They need tens of thousands of keys to go, and the pool to be evacuated.
+/// Each needs tens of thousands of evictions, and compaction.
 #[test]
 #[ignore = "slow"]
 fn large_values_find_room_among_tiny_keys_soon() {
@@ -731,7 +733,7 @@ fn many_keys_at_once_ask_for_no_more_room_than_they_take() {
     assert_eq!(conn.call(&keys("k", 1000)).expect("a reply").text(), "OK");
     let after = int(&mut conn, &["DBSIZE"]);
     assert!(after > before - 20_000, "{before} keys, and {after} after 1000 more");
-    // Needs more room than the keys have that are evicted at once.
+    // Needs more space than one batch of evictions frees.
     let value = "x".repeat(300_000);
     conn.queue(&["MULTI"]);
     (0..10).for_each(|n| conn.queue(&["SET", &format!("large:{n}"), &value]));

@@ -32,7 +32,7 @@ const QUERIES: [&str; 18] = [
     "@v:[VECTOR_RANGE 1e9 $v]",
     "*=>[KNN 5 @v $v]",
 ];
-/// What expires in the documents, in turn.
+/// The fields that expire in successive documents.
 const EXPIRING: [&str; 8] =
     ["title", "tag", "n", "place", "v", "on", "on title body tag n place v id", ""];
 

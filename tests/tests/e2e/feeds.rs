@@ -1,5 +1,5 @@
-//! What happens to keys in shards that a node has no replica of: its clients are told of it all the same, while
-//! replicas move and nodes die.
+//! Notifications and invalidations for shards without a local replica, while replicas move and
+//! nodes die.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,14 +15,14 @@ use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// After so long no client keeps what has changed.
+/// Maximum time for which a client may cache a stale value.
 const STALE: Duration = Duration::from_secs(10);
 const SHARDS: usize = 4;
 const KEYS: u64 = 60;
 /// For how long clients write and read in each round.
 const ROUND: Duration = Duration::from_millis(400);
 
-/// Sends a request; returns the news that came before its reply, and the reply.
+/// Sends a request. Returns the pushes that preceded its reply, and the reply.
 fn ask(conn: &mut Conn, request: &[&str]) -> io::Result<(Vec<Reply>, Reply)> {
     let (mut told, mut reply) = (Vec::new(), conn.call(request)?);
     while let Reply::List(b'>', _) = reply {
@@ -31,7 +31,7 @@ fn ask(conn: &mut Conn, request: &[&str]) -> io::Result<(Vec<Reply>, Reply)> {
     Ok((told, reply))
 }
 
-/// A client that keeps what it has read until it is told to forget it.
+/// A client-side cache with invalidation.
 struct Cache {
     address: SocketAddr,
     conn: Option<Conn>,
@@ -52,8 +52,8 @@ impl Cache {
         }
     }
 
-    /// The reply to a request; takes what it is told before. None where its connection is gone, and with it all
-    /// that it keeps.
+    /// Sends a request, applying any invalidations first. If the connection breaks, clears the
+    /// cache and returns `None`.
     fn ask(&mut self, request: &[&str]) -> Option<Reply> {
         let Ok((told, reply)) = ask(self.conn.as_mut()?, request) else {
             self.conn = None;
@@ -80,7 +80,7 @@ impl Cache {
         }
     }
 
-    /// Takes all that it has been told, and returns what it keeps that is not so.
+    /// Applies pending invalidations, and returns the stale entries.
     fn stale(&mut self, truth: &BTreeMap<String, String>) -> Vec<(String, String)> {
         self.ask(&["PING"]);
         let is_stale = |(key, kept): &(&String, &String)| truth.get(*key) != Some(*kept);
@@ -88,8 +88,8 @@ impl Cache {
     }
 }
 
-/// Clients at all nodes keep what they read while others write through other nodes, and `disturb` does its worst
-/// in each of so many rounds, and says whether it could; after each all that they keep is so.
+/// Runs caching readers and writers on all nodes. In each round `disturb` injects a fault and
+/// returns whether it succeeded. Afterwards no cache may be stale.
 fn keep_and_compare(
     cluster: &mut Cluster,
     rounds: usize,
@@ -155,8 +155,7 @@ fn keep_and_compare(
     assert!(kept > 0, "nobody ever kept anything");
 }
 
-/// Has a replica of a shard go to a node that has none. It may come back by itself, where that one has more than
-/// others then.
+/// Moves a replica to a node without one. Rebalancing may move it back.
 fn move_one(cluster: &Cluster, number: usize) {
     let (address, at) = (cluster.addresses()[0], 1 + number % SHARDS);
     let before = layout(address);
@@ -171,7 +170,7 @@ fn move_one(cluster: &Cluster, number: usize) {
     assert!(eventually(PATIENCE, is_on_its_way), "{:#}", layout(address));
 }
 
-/// Whether all replicas are where they are to be.
+/// Whether all replicas are in place.
 fn is_calm(cluster: &Cluster) -> bool {
     let nodes = |shard: &Value, name: &str| -> BTreeSet<String> {
         shard[name].as_array().into_iter().flatten().map(Value::to_string).collect()
@@ -251,8 +250,8 @@ fn every_node_tells_the_events_of_all_shards_once_and_in_order() {
     };
     let addresses = cluster.addresses();
     let mut subscribers: Vec<Conn> = addresses[..3].iter().map(subscribe).collect();
-    // Of each hash tag, and so of one shard, the keys in the order in which they were written; of those whose
-    // writer lost its connection nobody knows.
+    // The keys of each hash tag, and thus of one shard, in write order; and the keys with an
+    // unknown outcome.
     let (mut written, mut unknown) = (BTreeMap::<u64, Vec<String>>::new(), Vec::new());
     let mut conn = open(addresses[0], STALE).expect("it listens");
     for number in 0..3000 {
@@ -307,7 +306,7 @@ fn every_node_hears_what_scripts_publish_in_any_shard() {
         conn
     };
     let mut subscribers: Vec<Conn> = cluster.addresses().into_iter().map(subscribe).collect();
-    // Nodes tell each other how many there are, which takes a moment.
+    // Subscriber counts take a moment to propagate.
     let knows_all = |address: &SocketAddr| {
         call_ok(*address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int() == Some(3)
     };
@@ -326,7 +325,7 @@ fn every_node_hears_what_scripts_publish_in_any_shard() {
     }
 }
 
-/// Whether a client is told to forget this key, and no other.
+/// Whether an invalidation names exactly this key.
 fn is_of(told: &Reply, key: &str) -> bool {
     let keys = told.items()[1].items();
     keys.len() == 1 && keys[0].text() == key
@@ -349,12 +348,12 @@ fn clients_are_spared_their_own_changes_and_told_of_beginnings_at_any_node() {
             let [own, both] = ["own", "both"].map(|name| format!("{{{tag}}}:{name}"));
             let mut reader = track(&["NOLOOP"]);
             let mut family = track(&["BCAST", "PREFIX", &both]);
-            // Where a node may have missed something its clients are told to forget all, and a reader then hears no
-            // more of what it read before.
+            // A node that may have missed a change invalidates everything, which also ends the
+            // tracking of earlier reads.
             while !ask(&mut reader, &["MGET", &own, &both]).expect("answered").0.is_empty() {}
             let (told, _) = ask(&mut reader, &["SET", &own, "1"]).expect("answered");
             other.call(&["SET", &both, "1"]).expect("answered");
-            // Both are of one shard, so news of the first would come first.
+            // Both keys are in one shard, so an invalidation of the first would arrive first.
             let told = told.into_iter().next();
             let told = told.unwrap_or_else(|| reader.receive().expect("it is told"));
             assert!(told.items()[1].is_null() || is_of(&told, &both), "{told:?}");
@@ -375,7 +374,7 @@ fn who_may_have_missed_a_change_forgets_all() {
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     let mut set =
         |key: &str| assert_eq!(other.call(&["SET", key, "1"]).expect("answered").text(), "OK");
-    // One that its node does not have itself.
+    // Find a key without a local replica.
     let key = (0..).map(|tag| format!("{{{tag}}}:kept")).find(|key| {
         set(key);
         conn.call(&["DEBUG", "OBJECT", key]).expect("answered").is_error()
@@ -383,7 +382,7 @@ fn who_may_have_missed_a_change_forgets_all() {
     let key = key.expect("one of them");
     assert_eq!(conn.call(&["CLIENT", "TRACKING", "ON"]).expect("answered").text(), "OK");
     assert_eq!(conn.call(&["GET", &key]).expect("answered").text(), "1");
-    // It is told of one change, for it has asked for the next. Then more happens than is kept for it.
+    // The pending poll gets one change. The following ones overflow the leader's backlog.
     pause(node.pid());
     set(&format!("{key}-not"));
     std::thread::sleep(Duration::from_secs(1));

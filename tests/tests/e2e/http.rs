@@ -1,5 +1,4 @@
-//! The HTTP port of real nodes: who is answered and what, the metrics before Prometheus' own judge, and the
-//! console as people see it.
+//! The HTTP port: access control, metrics checked by promtool, and the console in a browser.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -49,7 +48,7 @@ fn the_port_answers_this_machine_and_no_page_of_another_site() {
     assert_eq!(page.header("x-frame-options"), "DENY");
     assert_eq!(page.header("cache-control"), "no-store");
     assert_eq!(page.header("access-control-allow-origin"), "");
-    // A stop does not wait for whoever has a connection open.
+    // Shutdown does not wait for open connections.
     let _open = std::net::TcpStream::connect(at).expect("it is there");
     assert!(node.stop().1.success());
 }
@@ -84,7 +83,7 @@ fn tenants_and_other_databases_are_not_shown_to_a_user_with_a_home() {
     }
 }
 
-/// Each thing that is shown asks for the command that tells the same.
+/// Each item requires permission for the equivalent command.
 // Promise: monitoring.md#access
 #[test]
 #[ignore = "slow"]
@@ -100,7 +99,7 @@ fn who_looks_sees_what_its_user_may_know() {
     call_ok(address, &["SLOWLOG", "RESET"]);
     call_ok(address, &["GET", "secret-question"]);
     call_ok(address, &["ACL", "SETUSER", "viewer", "on", ">pw", "-@all", "+info"]);
-    // Sizes of some keys tell nothing of the others.
+    // Permission for some keys does not reveal key sizes.
     let some = ["~secret-*", "+info", "+scan", "+memory", "+client|list"];
     call_ok(address, &[&["ACL", "SETUSER", "some", "on", ">pw", "-@all"][..], &some[..]].concat());
     let may = ["+info", "+slowlog|get", "+cairn.snapshot|list"];
@@ -152,7 +151,7 @@ fn a_password_holds_for_http_and_probes_do_without() {
     assert!(metrics.contains("cairn_acl_access_denied_auth_total 1\n"), "{metrics}");
 }
 
-/// Has Prometheus' own tool judge something.
+/// Asserts that promtool accepts the input.
 fn assert_accepted(args: &[&str], input: &str) {
     let program = tools::program("promtool");
     let mut judge = Command::new(program)
@@ -212,7 +211,7 @@ fn prometheus_finds_no_fault_with_metrics_and_alerts_and_both_speak_of_the_same(
     }
 }
 
-/// Of a page: texts that are hard to read, by WCAG's contrast of 4.5.
+/// A script that lists the texts below WCAG's contrast ratio of 4.5.
 const FAINT: &str = r#"(() => {
   const light = (rgb) => rgb.match(/[\d.]+/g).slice(0, 3).map((c) => c / 255)
     .map((c) => (c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4))
@@ -233,7 +232,7 @@ const FAINT: &str = r#"(() => {
   }).filter(([contrast]) => contrast < 4.5).map(([contrast, text]) => `${contrast.toFixed(1)}: ${text}`).join('; ');
 })()"#;
 
-/// Whether people can read the page, in a window of any width, by day and by night.
+/// Asserts that the page is readable in narrow and wide windows, in light and dark mode.
 pub fn assert_readable(browser: &mut Browser, page: &str) {
     for (width, is_dark) in [(360, false), (360, true), (1280, true), (1280, false)] {
         browser.look(width, is_dark);
@@ -246,7 +245,7 @@ pub fn assert_readable(browser: &mut Browser, page: &str) {
     }
 }
 
-/// Whether a screen reader has a name for whatever can be reached by keyboard, and hears how things are.
+/// Asserts that links have accessible names, and that the page has a status region and headings.
 fn assert_named(browser: &mut Browser) {
     let tree = browser.call("Accessibility.getFullAXTree", serde_json::json!({}));
     let nodes = tree["nodes"].as_array().expect("a tree");
@@ -257,7 +256,7 @@ fn assert_named(browser: &mut Browser) {
     assert!(nodes.iter().filter(|node| role(node, "heading")).count() >= 5);
 }
 
-/// What only the nodes that are left know of data that lie over several shards.
+/// The status of a sharded cluster, as a surviving node reports it.
 #[test]
 #[ignore = "slow"]
 fn spread_data_are_shown_with_their_snapshots_and_no_dead_leaders() {

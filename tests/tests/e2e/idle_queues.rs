@@ -132,7 +132,7 @@ fn a_poll_that_finds_something_takes_effect_once_and_survives_a_kill() {
         ),
         ("SET free owner NX", "OK"),
     ] {
-        // After a poll that has changed something, the next ones have no trial for a moment.
+        // After a poll that changed something, polls briefly skip speculative execution.
         std::thread::sleep(Duration::from_millis(60));
         assert_eq!(shown(pipeline(conn, lines.split('|')).last().expect("a reply")), wanted);
     }

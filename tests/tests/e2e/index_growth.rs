@@ -22,12 +22,12 @@ fn start() -> (Scratch, Node, Conn) {
     (scratch, node, conn)
 }
 
-/// A schema that indexes one place so many times.
+/// Returns a schema that indexes one field or path `count` times.
 fn schema(count: usize, place: &str, kind: &str) -> String {
     (0..count).map(|n| format!("{place} AS f{n} {kind}")).collect::<Vec<_>>().join(" ")
 }
 
-/// About so many bytes of tags that no other `seed` has.
+/// Returns about `bytes` bytes of tags unique to `seed`.
 fn tags(seed: u64, bytes: u64) -> String {
     let tag = |n: u64| (seed << 20 | n).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 36;
     (0..bytes / 8).map(|n| format!("{:07x},", tag(n))).collect()

@@ -1,4 +1,4 @@
-//! Connections go from one io thread to another while their clients work, and keep all that they have.
+//! Active connections move between I/O threads and keep their state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn thread_of(node: &Node, id: i64) -> usize {
     thread.expect("a thread").parse().expect("a number")
 }
 
-/// Has `count` threads serve.
+/// Sets the number of I/O threads.
 fn serve_with(node: &Node, count: &str) {
     let set = node.connect().call(&["CONFIG", "SET", "io-threads", count]).expect("a reply");
     assert_eq!(set.text(), "OK");
@@ -55,7 +55,8 @@ fn clients_keep_what_they_are_about_when_their_threads_change() {
                 let mut request = Vec::new();
                 push_request(&mut request, &["RPUSH", "pushed", "element"]);
                 let (head, tail) = request.split_at(17);
-                // The rest comes when the thread has looked at it, and perhaps given it away.
+                // Send the rest after the thread has read the head, and possibly moved the
+                // connection.
                 conn.send_raw(head).expect("it is taken");
                 std::thread::sleep(Duration::from_millis(2));
                 conn.send_raw(tail).expect("it is taken");
@@ -80,7 +81,7 @@ fn clients_keep_what_they_are_about_when_their_threads_change() {
     assert_eq!(other.call(&["LLEN", "pushed"]).expect("a reply").int(), Some(pushed as i64));
 }
 
-/// Messages reach whoever subscribes, whichever thread it has come to.
+/// Subscribers get all messages while they move between threads.
 #[test]
 #[ignore = "slow"]
 fn subscribers_that_move_miss_nothing() {

@@ -17,7 +17,7 @@ use crate::moving::cairn;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A document of some 3 MB, so that it is staged on its way and lies in parts.
+/// Returns a document of about 3 MB, large enough to be staged and stored in parts.
 fn checkpoint(has_writes: bool) -> String {
     let message = |n| format!(r#"{{"id":{n},"content":"{}"}}"#, "a \\\"word\\\" ".repeat(50));
     let messages = (0..5000).map(message).collect::<Vec<_>>().join(",");

@@ -1,6 +1,6 @@
-//! kill -9 under load, again and again: nothing acknowledged is ever missing.
+//! Repeated kill -9 under load loses no acknowledged write.
 //!
-//! `cairn_tests::writers` says what is written and how it is judged.
+//! `cairn_tests::writers` describes the workload and the check.
 
 use std::path::Path;
 use std::process::Command;
@@ -64,7 +64,7 @@ fn nothing_acknowledged_is_missing_on_a_file() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::File, 5, seed));
 }
 
-/// The check itself can fail: a directory put back to what it was a while ago has lost writes.
+/// Negative control: the check detects a directory reverted to an older state.
 #[test]
 #[should_panic(expected = "no prefix from there on gives")]
 #[ignore = "slow"]
@@ -83,10 +83,10 @@ fn an_older_state_is_noticed() {
     writers[0].check(&mut node.connect(), 1);
 }
 
-/// A copy that was made of a running node and is put back over the same files, as `cp` does, is what was committed
-/// when it was made, and the log: never what the process of then has left half done.
+/// A `cp` copy of a running node, restored over the same files, recovers from its checkpoint and
+/// the log, never from the old process's half-finished state.
 ///
-/// Each file is copied in one moment, and the next one later.
+/// Each file is copied atomically, but at a different time.
 // Promise: consistency.md#restart
 #[test]
 #[ignore = "slow"]
@@ -103,7 +103,7 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
         }
     };
     for round in 0..4 {
-        // A first run leaves commits, whose blocks the second one replaces.
+        // The first run leaves checkpoints, whose blocks the second replaces.
         let node = options.set("epoch-ms", "20").start();
         let address = node.address();
         options = std::thread::scope(|scope| {
@@ -113,7 +113,8 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
             std::thread::sleep(Duration::from_millis(300));
             node.kill9()
         });
-        // Two commits between the copies would purge entries that the copied pool needs. A node refuses such a pair.
+        // Two checkpoints between the copies would purge entries that the copied pool needs. A node
+        // refuses such a pair.
         let node = options.set("epoch-ms", "60000").set("epoch-ops", "100000000").start();
         let address = node.address();
         options = std::thread::scope(|scope| {
@@ -131,7 +132,7 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
             node.kill9()
         });
         cp(&copy, &dir, &files);
-        // Any node fails its test that finds damage.
+        // The harness fails the test if the node logs corruption.
         let node = options.start();
         let mut conn = node.connect();
         ask(&mut conn, &["KEYS", "*"]);
@@ -144,7 +145,8 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
             "round {round}: {}",
             String::from_utf8_lossy(&check.stdout)
         );
-        // The writers know of more than there is now. A log's files that only an earlier copy has are another node's.
+        // Start afresh: the writers are ahead of the restored state, and leftover segments would
+        // belong to another node.
         for dir in [&dir, &copy] {
             std::fs::remove_dir_all(dir).expect("our own directory");
         }
@@ -152,7 +154,7 @@ fn a_copy_of_a_running_node_that_is_put_back_is_whole() {
     }
 }
 
-/// Kills soon after the start, while the first commits of the new process are under way.
+/// Kills soon after startup, during the new process's first checkpoints.
 #[test]
 #[ignore = "slow"]
 fn kills_in_quick_succession_lose_nothing() {
@@ -170,7 +172,7 @@ fn kills_in_quick_succession_lose_nothing() {
     }
 }
 
-/// A deadline is part of the state: it survives the kill to the millisecond.
+/// Expiry times survive a kill to the millisecond.
 #[test]
 fn deadlines_survive_a_kill() {
     for medium in Medium::ALL {
@@ -191,8 +193,7 @@ fn deadlines_survive_a_kill() {
     }
 }
 
-/// A value so long that it is staged in pieces is there as a whole or, when it was not
-/// acknowledged, not at all.
+/// A value staged in chunks is either complete or, if unacknowledged, absent.
 // Promise: consistency.md#durability
 #[test]
 #[ignore = "slow"]

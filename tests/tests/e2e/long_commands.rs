@@ -1,4 +1,4 @@
-//! Commands, transactions and scripts that are longer than a record of the log: done whole or not at all.
+//! Commands, transactions and scripts larger than a log record are atomic.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SETS: usize = 80_000;
 const MEMBERS: usize = 100_000;
 
-/// A follower waits so long for its leader's answer, and then closes its client's connection.
+/// A follower's timeout for its leader's reply, after which it closes the client's connection.
 const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// The reply that `call` gets. A busy machine may take longer for a long command than a follower waits.
@@ -48,13 +48,13 @@ fn sets(generation: usize) -> impl Iterator<Item = Vec<String>> {
     (0..SETS).map(move |n| vec!["SET".to_owned(), format!("key:{n}"), value.clone()])
 }
 
-/// A command on so many members, `words` for each.
+/// Builds a command with `MEMBERS` members, using `words` for each.
 fn wide(name: &str, key: &str, words: impl Fn(usize) -> Vec<String>) -> Vec<String> {
     let members = (0..MEMBERS).flat_map(words);
     [name.to_owned(), key.to_owned()].into_iter().chain(members).collect()
 }
 
-/// All that the issue of a long command can be, each with what Redis answers.
+/// Runs every kind of large write, and checks for Redis's replies.
 fn write_all(conn: &mut Conn) {
     let done = answered(|| exec(conn, sets(1)));
     assert_eq!(done.items().len(), SETS, "{}", done.text());
@@ -129,7 +129,7 @@ fn any_node_takes_what_is_long_and_all_replicas_have_it() {
     let mut cluster = cluster.started();
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
-    // Once the leader is dead they are fewer.
+    // Look the address up now: the list shrinks when the leader dies.
     let address = cluster.addresses()[follower];
     let mut conn = open(address, PATIENCE).expect("it listens");
     write_all(&mut conn);
@@ -141,7 +141,7 @@ fn any_node_takes_what_is_long_and_all_replicas_have_it() {
     cluster.assert_equal();
 }
 
-/// Whenever the node dies, a transaction is there as a whole.
+/// A transaction is atomic whenever the node is killed.
 #[test]
 #[ignore = "slow"]
 fn a_long_transaction_is_there_whole_or_not_at_all() {
@@ -173,7 +173,7 @@ fn a_long_transaction_is_there_whole_or_not_at_all() {
     node.stop();
 }
 
-/// What was staged of it is not left for the sweep, which comes a quarter of a minute later.
+/// Its stages are freed at once, not by the sweep 15 seconds later.
 #[test]
 fn a_long_transaction_that_is_not_executed_leaves_nothing() {
     let scratch = Scratch::new(Medium::Memory);

@@ -1,9 +1,8 @@
-//! Keys, fields and members of up to some megabytes, as those give them who keep payloads there.
+//! Keys, fields and members of several megabytes, for applications that store payloads in them.
 
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// The longest there may be.
 const MOST: usize = 4_000_000;
 
 fn name(len: usize, last: u8) -> Vec<u8> {

@@ -1,5 +1,5 @@
-//! Strings that are sent as they lie in the pool: right whatever is written meanwhile, and no client
-//! that is slow to take them holds the pool's room or the node's memory.
+//! Zero-copy replies: consistent under concurrent writes, and slow clients hold neither pool space
+//! nor unbounded memory.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -20,7 +20,7 @@ fn set(conn: &mut Conn, key: &str, value: &[u8]) {
     assert_eq!(reply.text(), "OK");
 }
 
-/// Asks for a key and takes nothing of the reply yet.
+/// Sends a GET without reading the reply.
 fn ask(node: &Node, key: &str) -> TcpStream {
     use std::io::Write;
     let mut stream = TcpStream::connect(node.address()).expect("the node listens");
@@ -30,7 +30,7 @@ fn ask(node: &Node, key: &str) -> TcpStream {
     stream
 }
 
-/// The string that a reply brings, taken with `pause` after each half mebibyte.
+/// Reads a bulk reply, sleeping for `pause` after each 512 KiB.
 fn take(stream: &mut TcpStream, pause: Duration) -> Vec<u8> {
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n") {
@@ -58,7 +58,7 @@ fn a_string_is_of_one_moment_whatever_is_written_while_it_is_sent() {
         let mut conn = node.connect();
         set(&mut conn, "k", &value(0, LEN));
         std::thread::scope(|scope| {
-            // From one that keeps up to one that is sent from a copy in the end.
+            // From a fast reader to one so slow that it is served from a copy.
             let readers = [0, 5, 60, 200].map(|pause| {
                 let node = &node;
                 scope.spawn(move || {
@@ -85,8 +85,7 @@ fn a_string_is_of_one_moment_whatever_is_written_while_it_is_sent() {
     }
 }
 
-/// Parts of strings at every boundary that there is: of chunks, of what is copied, of what is sent
-/// at once.
+/// Substrings around each boundary: the chunk size, the zero-copy threshold and the send size.
 #[test]
 fn parts_of_strings_are_those_asked_for() {
     const QUARTER: usize = MIB / 4;
@@ -99,7 +98,7 @@ fn parts_of_strings_are_those_asked_for() {
         for len in LENS {
             let whole = value(7, len);
             set(&mut conn, "k", &whole);
-            // Behind other replies, and before some: each lands in its place.
+            // Pipeline them between other commands, to check the reply order.
             let mut pipeline: Vec<Vec<Vec<u8>>> = vec![vec![b"PING".into()]];
             let mut ranges: Vec<_> = std::iter::once(0..len).collect();
             for _ in 0..20 {
@@ -126,8 +125,7 @@ fn parts_of_strings_are_those_asked_for() {
     }
 }
 
-/// A client that takes nothing: a second later the room of what it was promised is there again, and
-/// it still gets the string that it asked for.
+/// A stalled client's pinned value is freed after a second, and the client still gets it.
 #[test]
 #[ignore = "slow"]
 fn a_slow_client_holds_no_room() {
@@ -144,7 +142,7 @@ fn a_slow_client_holds_no_room() {
     };
     assert!(process::eventually(PATIENCE, waits), "the reply is never under way");
     set(&mut conn, "k", b"short");
-    // Commits go on, so that what is dead may be freed.
+    // Keep checkpoints running, so that dead blocks are freed.
     let freed = || {
         set(&mut conn, "tick", b"x");
         node.number("pool_used_bytes") < LEN as u64 / 2
@@ -153,8 +151,8 @@ fn a_slow_client_holds_no_room() {
     assert!(take(&mut slow, Duration::ZERO) == old, "not the bytes of the time it was asked for");
 }
 
-/// Behind a write on the same connection reads are of that place in it, however late their client
-/// takes them: those that wait behind one that it does not take hold no room either.
+/// Reads pipelined after a write see the state at their position, however late they are received.
+/// Those queued behind a stalled reply pin no space either.
 #[test]
 #[ignore = "slow"]
 fn what_waits_behind_a_slow_reply_holds_no_room() {
@@ -186,9 +184,8 @@ fn what_waits_behind_a_slow_reply_holds_no_room() {
     }
 }
 
-/// A hundred clients that take nothing of 64 MiB each cost no memory while the string stays as it
-/// is. When it is overwritten some are sent from copies, as many as there is room for, and the
-/// others are closed.
+/// A hundred stalled readers of 64 MiB cost no memory while the value is unchanged. After an
+/// overwrite, as many as fit are served from copies, and the others are closed.
 #[test]
 #[ignore = "slow"]
 fn slow_clients_cost_bounded_memory() {
@@ -227,7 +224,7 @@ fn slow_clients_cost_bounded_memory() {
     assert!(take(&mut ask(&node, "k"), Duration::ZERO) == old, "and others are served on");
 }
 
-/// It is sent ahead in pieces and then taken over as it lies: no copy of it needs room.
+/// The value is staged in chunks and adopted in place, without a second copy.
 #[test]
 #[ignore = "slow"]
 fn the_largest_value_fits_a_node_of_twice_its_size() {

@@ -1,5 +1,5 @@
-//! A medium that goes away under a running node: the file is cut short, or has no room left. The
-//! node stops or refuses with the file's name and what to do, and never answers wrong.
+//! Storage failures under a running node: truncated files and full file systems. The node stops or
+//! refuses writes, names the file and the remedy, and never returns wrong data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ fn read_until_it_breaks(conn: &mut Conn) -> bool {
     false
 }
 
-/// The node must have ended by itself, with the code for a failed medium, naming each of `parts`.
+/// Asserts that the node exits with the storage failure code, and logs each of `parts`.
 fn ended_saying(node: Node, parts: &[&str]) -> NodeOptions {
     let (options, status, log) = node.wait();
     assert_eq!(status.code(), Some(MEDIUM_FAILED_EXIT_CODE), "{status:?}: {log}");
@@ -76,7 +76,8 @@ fn a_pool_cut_under_a_running_node_stops_it_with_file_and_offset() {
     }
 }
 
-/// A part of a page behind the end of a file gives no signal: the next commit notices.
+/// Accessing a partial page past the end of a file raises no signal, so the next checkpoint must
+/// notice.
 #[test]
 #[ignore = "slow"]
 fn a_pool_cut_inside_a_page_stops_the_commits() {
@@ -85,7 +86,7 @@ fn a_pool_cut_inside_a_page_stops_the_commits() {
     let pool = scratch.path().join("shard-0.pool");
     let whole = fs::metadata(&pool).expect("a pool").len();
     truncate(&pool, whole - 100);
-    // Refused, or taken and in the log: both are fine until the commit.
+    // The write may be refused or logged; both are fine before the checkpoint.
     let _ = node.connect().call(&["SET", "one", "more"]);
     let (_, status, log) = node.wait();
     assert!(!status.success());
@@ -150,7 +151,7 @@ fn has_all(conn: &mut Conn, acknowledged: usize) {
     }
 }
 
-/// Nothing ends over a full disk, and nobody has to start the node again once there is room.
+/// A full disk does not stop the node, which recovers without a restart.
 // Promise: failures.md#a-full-disk
 #[needs(mount, ext4)]
 #[test]
@@ -189,7 +190,7 @@ fn a_full_file_system_refuses_writes_until_there_is_room_again() {
     }
 }
 
-/// The memory limit, what of it is taken, and what a write is told once it is refused.
+/// Writes until refused. Returns the used fraction of the memory limit, and the error.
 fn fill(node: &Node) -> (f64, String) {
     let mut conn = node.connect();
     let value = "z".repeat(3000);
@@ -203,8 +204,8 @@ fn fill(node: &Node) -> (f64, String) {
     (bytes("used_memory") / bytes("maxmemory"), refusal.expect("it has a limit"))
 }
 
-/// What `--memory auto` promises finds room beside the log, and who fills it can start again: also when others take
-/// what is left.
+/// The limit from `--memory auto` fits next to the log, and a full node can restart even if other
+/// files take the remaining space.
 // Promise: failures.md#a-full-disk
 #[needs(mount, ext4)]
 #[test]
@@ -247,7 +248,7 @@ fn a_node_keeps_what_it_promises_on_a_small_medium_and_starts_again_on_it() {
     }
 }
 
-/// NFS answers so, and some file systems in user space.
+/// NFS and some FUSE file systems return EOPNOTSUPP.
 #[needs(strace)]
 #[test]
 #[ignore = "slow"]
@@ -280,7 +281,7 @@ fn a_file_system_without_fallocate_serves_and_keeps_its_data() {
     }
 }
 
-/// What a debugger, a profiler or SIGSTOP do to system calls.
+/// Debuggers, profilers and SIGSTOP cause EINTR.
 // Promise: failures.md#slow-disks-commands-and-networks
 #[needs(strace)]
 #[test]

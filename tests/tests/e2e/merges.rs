@@ -1,4 +1,4 @@
-//! Merges on a running node: who learns of them, who may ask for them, and when there is no room.
+//! Merges on a running node: notifications, permissions and a full pool.
 
 use std::time::Duration;
 

@@ -64,7 +64,7 @@ fn a_migration_that_stalls_shows_clients_no_internal_error() {
     call_ok(asked, &["DEBUG", "POPULATE", "20000"]);
     let conns = (0..12).map(|_| open(asked, PATIENCE).expect("it listens")).collect();
     let value = "x".repeat(1 << 20);
-    // Commands that take their own way to a shard: a staged write, and one that is divided by the node.
+    // Commands with their own routing: a staged write, and one that the node splits.
     let write = |conn: &mut Conn, name: String| {
         std::thread::sleep(Duration::from_millis(50));
         let reply = match name.starts_with(['0', '2', '4', '6']) {
@@ -81,7 +81,7 @@ fn a_migration_that_stalls_shows_clients_no_internal_error() {
             new.any(|shard| shard["keys"].as_u64() > Some(0))
         }));
         process::pause(stalled);
-        // Longer than a node looks for keys.
+        // Longer than a node retries for migrating keys.
         std::thread::sleep(Duration::from_secs(11));
         process::signal(stalled, "CONT");
         await_spread(asked, 9, PATIENCE);

@@ -29,7 +29,7 @@ mod loadable;
 mod saving;
 mod takeover;
 
-/// A redis-server whose data lie in `dir`.
+/// Starts a redis-server with its data in `dir`.
 fn redis(dir: &Path, options: &[&str]) -> Peer {
     let program = tools::program("redis-server");
     let plain = ["--save", "", "--appendonly", "no", "--enable-debug-command", "yes"];
@@ -48,7 +48,7 @@ pub(crate) fn cairn(args: &[&str]) -> Result<String, String> {
     if status.success() { Ok(said) } else { Err(said) }
 }
 
-/// Whether a command of a stream may be executed by itself, and leaves something.
+/// Whether a generated command works on its own and does not wipe the data.
 fn is_about_data(args: &[Vec<u8>]) -> bool {
     let others =
         ["SELECT", "SWAPDB", "MULTI", "EXEC", "DISCARD", "WATCH", "UNWATCH", "FLUSHALL", "FLUSHDB"];
@@ -69,7 +69,7 @@ fn fill(address: SocketAddr, seeds: std::ops::Range<u64>) {
     }
 }
 
-/// The elements of a collection, in an order of its own.
+/// Formats a collection in a canonical order.
 fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
     let mut call = |args: &[&[u8]]| conn.call(args).expect("an answer");
     let sorted = |reply: Reply, width: usize| {
@@ -83,8 +83,8 @@ fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
         "set" => sorted(call(&[b"SMEMBERS", key]), 1),
         "hash" => sorted(call(&[b"HGETALL", key]), 2),
         "zset" => {
-            // Redis 7.0 writes more digits of a score than tell it from others, and the last bit of a distance
-            // that either has computed for itself may differ.
+            // Redis 7.0 prints more digits than needed, and distances computed by each server may
+            // differ in the last bit.
             let scored = call(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]);
             let score = |text: String| text.parse::<f64>().expect("a score");
             let pairs = scored.items().chunks(2);
@@ -96,11 +96,11 @@ fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
             let mut all = format!("{:?}", call(&[b"XRANGE", key, b"-", b"+"]));
             for group in groups.items() {
                 let name = group.items()[1].bytes().expect("a name");
-                // Name, consumers, pending entries, last id. How many entries a group has read Redis 7.0 does
-                // not tell its replicas.
+                // Name, consumers, pending entries and last id. Redis 7.0 does not replicate
+                // entries-read.
                 all += &format!("{:?}", &group.items()[..8]);
                 let pending = call(&[b"XPENDING", key, name, b"-", b"+", b"100000"]);
-                // How long ago each was delivered goes on growing.
+                // Skip the idle time, which keeps growing.
                 let pending = pending.items().iter().map(|each| {
                     let parts = each.items();
                     format!("{:?} {:?} {:?}", parts[0], parts[1], parts[3])
@@ -113,7 +113,7 @@ fn value(conn: &mut Conn, key: &[u8], ty: &str) -> String {
     }
 }
 
-/// Keys by database and name: what each holds, and its deadline.
+/// Maps (database, key) to (value, expiry time).
 type Contents = BTreeMap<(u8, Vec<u8>), (String, Option<i64>)>;
 
 fn contents(address: SocketAddr) -> Contents {
@@ -195,7 +195,7 @@ impl Scene {
     }
 }
 
-/// Beyond what the streams of commands make.
+/// Adds data larger than the generated commands produce.
 fn add_large(conn: &mut Conn) {
     ask(conn, &["SELECT", "1"]);
     ask(conn, &["SET", "long", &"z".repeat(3_000_000)]);
@@ -339,7 +339,7 @@ fn a_target_whose_memory_is_full_says_what_to_do() {
     assert!(refused.contains("memory is full") && refused.contains("maxmemory"), "{refused}");
 }
 
-/// `cairn import` of a running server, and what it says.
+/// A `cairn import` from a running server, and its output.
 struct Move {
     child: Child,
     said: BufReader<std::process::ChildStderr>,
@@ -358,7 +358,7 @@ impl Move {
         Move { child, said }
     }
 
-    /// Waits until it says that.
+    /// Waits until the output contains `what`.
     fn wait_for(&mut self, what: &str) {
         let mut said = String::new();
         while !said.contains(what) {
@@ -384,8 +384,8 @@ impl Drop for Move {
     }
 }
 
-/// Whether Redis tells its replicas of all that a write does. It is silent about a key that a BITFIELD without effect
-/// creates, and about entries that are delivered to their consumer once more.
+/// Whether Redis replicates all effects of a write. It omits a key created by a no-op BITFIELD, and
+/// redeliveries of stream entries.
 fn is_replicated(args: &[Vec<u8>]) -> bool {
     // Also in a script.
     let has = |word: &[u8]| {
@@ -397,7 +397,7 @@ fn is_replicated(args: &[Vec<u8>]) -> bool {
     !has(b"BITFIELD") && (is_new || !has(b"XREADGROUP"))
 }
 
-/// Redis does not tell its replicas of every consumer that has got no entry yet.
+/// Strips consumer counts: Redis does not always replicate consumers without entries.
 fn without_consumers(mut all: Contents) -> Contents {
     for (value, _) in all.values_mut() {
         let parts = value.split("consumers, :").enumerate();
@@ -410,7 +410,7 @@ fn without_consumers(mut all: Contents) -> Contents {
     all
 }
 
-/// Writes to a server until `is_over`; how often it did.
+/// Writes until `is_over` is set. Returns the number of writes.
 fn write_on(address: SocketAddr, seed: u64, is_over: &AtomicBool) -> u64 {
     let mut conn = Conn::open_within(address, Duration::from_secs(60)).expect("it listens");
     let (mut count, counter) = (0, format!("count:{seed}"));
@@ -434,7 +434,7 @@ fn write_on(address: SocketAddr, seed: u64, is_over: &AtomicBool) -> u64 {
     unreachable!("it goes on until it is over")
 }
 
-/// Lets writers end, however a test does.
+/// Stops the writers on drop.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -443,7 +443,7 @@ impl Drop for Over<'_> {
     }
 }
 
-/// Moves a server that two clients write to, and compares every key when they are held up there.
+/// Imports from a server under write load, pauses the writers, and compares every key.
 fn move_live(options: &[&str], is_broken_once: bool) {
     let scene = Scene::new(options);
     fill(scene.redis.address(), 100..120);
@@ -538,7 +538,7 @@ fn what_is_exported_of_several_shards_redis_loads() {
     export_from(node);
 }
 
-/// Fills a node, and has Redis load what is exported of it, running and stopped.
+/// Fills a node, exports it while running and stopped, and loads each file into Redis.
 fn export_from(node: Node) {
     let there = Scratch::new(Medium::Memory);
     fill(node.address(), 200..230);
@@ -597,14 +597,14 @@ fn keys_migrate_both_ways() {
         assert!(now.keys().eq(before.keys()));
         for ((key, (value, deadline)), (wanted, then)) in now.iter().zip(before.values()) {
             assert_eq!(value, wanted, "{key:?}");
-            // What is sent is how long a key has left.
+            // MIGRATE sends a relative TTL.
             let later = deadline.unwrap_or(0) - then.unwrap_or(0);
             assert!((0..10_000).contains(&later), "{key:?}: {later} ms");
         }
     }
 }
 
-/// Both answer the same, whatever is wrong.
+/// Both servers give the same replies, including errors.
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -613,7 +613,7 @@ fn migrate_answers_what_redis_answers() {
     let other = redis(scene.here.path(), &[]);
     ask(&mut other.connect(), &["CONFIG", "SET", "requirepass", "pw"]);
     let open = redis(scene.here.path(), &[]);
-    // Somebody listens there, and never answers.
+    // A listener that never replies.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("an address").port().to_string();
     let [other_port, port] = [&other, &open].map(|peer| peer.address().port().to_string());

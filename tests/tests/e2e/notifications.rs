@@ -1,4 +1,4 @@
-//! What clients are told of keys: events beside redis-server's, and in the same order on every node.
+//! Keyspace notifications match redis-server's, and have the same order on every node.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ const EVENTS: &str = "__key*__:*";
 /// A client that has asked a server for all events.
 struct Listener {
     conn: Conn,
-    /// Writes what ends each step.
+    /// Writes the marker that ends each step.
     other: Conn,
     steps: usize,
 }
@@ -35,7 +35,7 @@ impl Listener {
         format!("{} {}", channel.text(), payload.text())
     }
 
-    /// All events up to one of a key that is changed now: they come in order.
+    /// Writes a marker key, and returns all events before its own.
     fn settle(&mut self) -> Vec<String> {
         self.steps += 1;
         let last = format!("settled-{}", self.steps);
@@ -238,7 +238,7 @@ fn only_what_was_asked_for_is_told() {
         "__keyevent@0__:new l",
         "__keyevent@0__:keymiss nosuch",
     ];
-    // Nobody touches the key: it goes by itself, at any time from now on.
+    // The key expires actively, so its event may come at any position.
     let mut events: Vec<String> = (0..5).map(|_| listener.next()).collect();
     let expired = events.iter().position(|event| event == "__keyevent@0__:expired a");
     events.remove(expired.expect("its time has passed"));

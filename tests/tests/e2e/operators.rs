@@ -1,5 +1,4 @@
-//! The tools as operators meet them: whom they log in as, what probes depend on, whose files they leave, and
-//! what they exit with.
+//! The command-line tools: authentication, health probes, file ownership and exit codes.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -12,7 +11,7 @@ use cairn_tests::ports;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Runs a tool with variables; its exit code, and all that it says.
+/// Runs a tool with `env`. Returns its exit code and output.
 fn cairn(args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(binary());
     command.args(args).env_clear().envs(env.iter().copied()).stdin(Stdio::null());
@@ -119,7 +118,7 @@ fn what_root_restores_the_service_opens() {
     let port = node.address().port().to_string();
     let backups = backups.display().to_string();
     let file = does(&["backup", "--quiet", "--port", &port, "--to", &backups], &[]);
-    // One is there, and one is made beside it.
+    // One directory exists, and the other is created.
     for dir in [to, scratch.path().join("new")] {
         let dir_text = dir.display().to_string();
         does(&["restore", "--from", file.trim(), "--dir", &dir_text], &[]);
@@ -153,7 +152,7 @@ fn a_wrong_value_is_wrong_usage_everywhere() {
     }
 }
 
-/// Whom a node's directory belongs to is told where that is why it does not start.
+/// A node that cannot start because of file ownership names the owner.
 #[needs(root)]
 #[test]
 fn a_file_of_roots_in_a_users_directory_is_named() {
