@@ -1,6 +1,6 @@
-//! Every command of the table, asked for by users who may do some things and not others. What Cairn permits is held
-//! against the command's row, and against redis-server where that knows the command. A command that comes later is
-//! asked with the others: only exceptions are named here.
+//! Checks ACL enforcement for every command in the table, with a range of restricted users. Each
+//! decision is compared with the command's spec, and with redis-server if it has the command. New
+//! commands are covered automatically: only exceptions are listed here.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use cairn_tests::resp::{Conn, Reply};
 
 use super::users::PATIENCE;
 
-/// A request, and what it names: told by the arguments of its row, not by the key specifications that are judged here.
+/// A request, and whether it has keys or channels. That is derived from the documented arguments,
+/// not from the key specs under test.
 struct Request {
     spec: &'static Spec,
     words: Vec<String>,
@@ -23,7 +24,7 @@ struct Request {
 }
 
 impl Request {
-    /// The shortest there is, or one with all options.
+    /// Builds the minimal request, or one with all options.
     fn of(spec: &'static Spec, with_options: bool) -> Request {
         let words = spec.name.split('|').map(str::to_owned).collect();
         let mut request = Request { spec, words, has_keys: false, has_channels: false };
@@ -43,7 +44,7 @@ impl Request {
         if !arg.token.is_empty() {
             self.words.push(arg.token.to_owned());
         }
-        // PUBSUB tells of channels, which anybody may ask for.
+        // PUBSUB only reports on channels, which needs no channel permission.
         let is_of_channels =
             self.spec.flags.contains(Flags::PUBSUB) && !self.spec.name.starts_with("pubsub|");
         match arg.kind {
@@ -56,7 +57,7 @@ impl Request {
             }
             _ if is_of_channels && arg.name != "message" => {
                 self.has_channels = true;
-                // A pattern must be one that the user has, letter by letter.
+                // A pattern must match one of the user's patterns literally.
                 let is_pattern = arg.kind == ArgType::Pattern;
                 self.words.push(if is_pattern { "c:*" } else { "c:1" }.to_owned());
             }
@@ -64,7 +65,8 @@ impl Request {
         }
     }
 
-    /// Whether it reaches keys by a pattern or through an index: then only who may read all keys may do that.
+    /// Whether it accesses keys by pattern or through an index, which requires read access to all
+    /// keys.
     fn names_others(&self) -> bool {
         // A merge may change any key, and its conflicts name fields.
         if self.spec.name == "cairn.db|merge" {
@@ -75,7 +77,7 @@ impl Request {
     }
 }
 
-/// Commands that read or delete whichever keys an index has.
+/// Commands that read or delete the keys in an index.
 const THROUGH_AN_INDEX: [&str; 7] = [
     "ft.aggregate",
     "ft.dropindex",
@@ -87,14 +89,14 @@ const THROUGH_AN_INDEX: [&str; 7] = [
 ];
 
 fn requests() -> Vec<Request> {
-    // What has subcommands, and does nothing by itself, cannot be asked for.
+    // A container command cannot be called without a subcommand.
     let can_be_asked = |spec: &&Spec| !spec.has_subcommands || spec.accepts(1);
     let rows = TABLE.iter().filter(|spec| !spec.is_internal()).filter(can_be_asked);
     rows.flat_map(|spec| [false, true].map(|with_options| Request::of(spec, with_options)))
         .collect()
 }
 
-/// How a request is judged: nothing is denied, or the command, a key, a channel.
+/// The outcome of an ACL check: allowed, or the part of the request that was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Judgement {
     Allowed,
@@ -114,7 +116,7 @@ fn judgement(reply: &Reply) -> Judgement {
     }
 }
 
-/// All users that ask: names and rules.
+/// Returns the names and rules of the test users.
 fn users() -> Vec<(String, String)> {
     let mut users = Vec::new();
     for (_, name) in Categories::NAMES {
@@ -147,7 +149,7 @@ fn make(conn: &mut Conn, users: &[(String, String)]) {
     }
 }
 
-/// Rules; what stands in parentheses is one.
+/// Splits ACL rules at spaces. A selector in parentheses is one rule.
 fn split(rules: &str) -> Vec<&str> {
     let (mut words, mut depth, mut start) = (Vec::new(), 0, 0);
     for (at, letter) in rules.char_indices().chain([(rules.len(), ' ')]) {
@@ -164,7 +166,7 @@ fn split(rules: &str) -> Vec<&str> {
     words
 }
 
-/// What a server says of all requests by `user`.
+/// Returns the server's ACL DRYRUN reply for each request.
 fn judged(conn: &mut Conn, user: &str, requests: &[Request]) -> Vec<Reply> {
     let ask = |request: &Request| -> Vec<String> {
         let head = ["ACL", "DRYRUN", user].map(str::to_owned);
@@ -173,11 +175,13 @@ fn judged(conn: &mut Conn, user: &str, requests: &[Request]) -> Vec<Reply> {
     conn.call_all(&requests.iter().map(ask).collect::<Vec<_>>()).expect("answered")
 }
 
-/// Commands that the log has to know of though they may only read their keys, or change no content.
+/// Commands that are logged as writes, although they may only read their keys or leave the content
+/// unchanged.
 const ONLY_READ: [&str; 6] =
     ["bitfield", "georadius", "georadiusbymember", "pfdebug", "sort", "xreadgroup"];
 
-/// What the row of a request says of it, and the rules of the user who asks; None where several things count.
+/// Returns the outcome implied by the command's spec and the user's rules, or `None` if several
+/// rules interact.
 fn wanted(request: &Request, user: &str) -> Option<Judgement> {
     let spec = request.spec;
     let only_if = |is_denied, denied| if is_denied { denied } else { Judgement::Allowed };
@@ -201,12 +205,12 @@ fn wanted(request: &Request, user: &str) -> Option<Judgement> {
         }
         "listener" => Some(Judgement::Allowed),
         "reader" | "writer" | "selectors" | "subcommands" | "parents" => None,
-        // Whoever has not logged in yet may say so.
+        // Commands that need no authentication are always allowed.
         _ => Some(only_if(is_denied && !spec.flags.contains(Flags::NO_AUTH), Judgement::Command)),
     }
 }
 
-/// Every row of the command table, asked for by some sixty users.
+/// Checks every command in the table for about sixty users.
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
@@ -228,7 +232,7 @@ fn every_command_is_held_to_what_its_user_may_do() {
             if wanted(request, user).is_some_and(|wanted| wanted != found) {
                 wrong.push(format!("{user} ({rules}): {:?}: {found:?}", request.words));
             }
-            // What is denied on paper is denied.
+            // A request that the dry run denies is also denied when sent.
             if found != Judgement::Allowed {
                 let reply = conn.call(&request.words).expect("answered");
                 if !reply.text().starts_with("NOPERM") {
@@ -266,12 +270,12 @@ fn scripts_and_transactions_are_no_way_around() {
     }
 }
 
-/// Of these ACL DRYRUN says otherwise in Redis: it judges the patterns of SORT when it executes the command, and finds
-/// no keys in a PFMERGE of one, nor in a MIGRATE that names some in both places, which neither executes. And
-/// Redis 7.0 does not count WAIT among the commands that block, as later ones do.
+/// Commands for which Redis's ACL DRYRUN differs. Redis checks SORT patterns only at execution. It
+/// finds no keys in a single-key PFMERGE, or in a MIGRATE with keys in both positions, which
+/// neither server executes. Unlike later versions, Redis 7.0 does not categorize WAIT as blocking.
 const OTHERWISE: [&str; 5] = ["migrate", "pfmerge", "sort", "sort_ro", "wait"];
 
-/// With redis-server as the judge.
+/// Uses redis-server as the oracle.
 // Promise: consistency.md#users
 #[needs(redis)]
 #[test]
@@ -293,7 +297,7 @@ fn redis_permits_the_same() {
     for (user, _) in &users {
         let ours = judged(&mut ours, user, &requests);
         let theirs = judged(&mut theirs, user, &requests);
-        // What that version does not know, or takes other arguments for, is an error.
+        // Redis returns an error for commands or arguments that its version lacks.
         let both = requests.iter().zip(ours.iter().zip(&theirs));
         for (request, (ours, theirs)) in both.filter(|(_, (_, theirs))| !theirs.is_error()) {
             let (ours, theirs) = (judgement(ours), judgement(theirs));

@@ -1,4 +1,4 @@
-//! Long pipelines: sent whole before anything is read, and while the node stops.
+//! Long pipelines, sent in full before any reply is read, or during a shutdown.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -10,7 +10,8 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// redis-py, Jedis and others read only once all is sent: far more than the sockets' buffers hold.
+/// redis-py, Jedis and others read only after sending everything, which can far exceed the socket
+/// buffers.
 #[test]
 #[ignore = "slow"]
 fn a_pipeline_may_be_sent_whole_before_its_replies_are_read() {
@@ -36,11 +37,11 @@ fn a_pipeline_may_be_sent_whole_before_its_replies_are_read() {
     assert_eq!(conn.call(&["PING"]).expect("a reply").text(), "PONG");
 }
 
-/// So many of them are eight megabytes, which take a node half a second.
+/// Eight megabytes of requests, which take a node half a second.
 const SLOW_READS: usize = 160_000;
 
-/// Reads that take much longer than sending them, so that there is always a next one: what is sent,
-/// and the reply to each.
+/// Returns a pipeline of reads and the reply to each. They take much longer to execute than to
+/// send, so the node always has input pending.
 fn slow_reads(node: &Node) -> (Vec<u8>, Vec<u8>) {
     let key = "a-key-of-twenty-bytes";
     let elements: Vec<String> = (0..=100).map(|element| element.to_string()).collect();
@@ -51,8 +52,8 @@ fn slow_reads(node: &Node) -> (Vec<u8>, Vec<u8>) {
     (one.repeat(SLOW_READS), b":100\r\n".to_vec())
 }
 
-/// The client is always ahead of the node, unless it is kept from sending for a moment: then a node
-/// that stops rightly finds nothing more, and another try must tell.
+/// If the client is briefly descheduled, the stopping node correctly finds no more input, so the
+/// test allows several attempts.
 #[test]
 #[ignore = "slow"]
 fn what_was_received_of_a_pipeline_is_answered_before_a_stop() {

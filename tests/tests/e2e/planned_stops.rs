@@ -1,4 +1,4 @@
-//! What operators and their tools ask before they stop, replace or remove a node, and what the cluster answers.
+//! The safety checks that operators and tools run before they stop, replace or remove a node.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ fn await_ready(cluster: &Cluster) {
     assert!(eventually(PATIENCE, are_ready));
 }
 
-/// The exit status and the output of the binary, pointed at a node.
+/// Runs a subcommand against a node. Returns whether it succeeded, and its output.
 fn cairn(tool: &str, address: SocketAddr, words: &[&str]) -> (bool, String) {
     let mut command = Command::new(binary());
     command.args([tool, "--port", &address.port().to_string()]).args(words);
@@ -98,7 +98,7 @@ fn a_node_is_safe_to_stop_only_while_every_shard_keeps_a_majority_without_it() {
     let is_safe = || is_well(first, &["--safe-to-stop"]);
     assert!(eventually(PATIENCE, || is_safe() && probe(&cluster, 0, "/safe-to-stop") == 200));
 
-    // The very next answer knows of it.
+    // The very next probe reflects the failure.
     cluster.kill9(1);
     assert!(!is_safe());
     assert_eq!(probe(&cluster, 0, "/safe-to-stop"), 503);
@@ -132,7 +132,7 @@ fn an_unavailable_shard_leaves_the_nodes_ready_and_has_no_figures_in_the_status(
     for (at, writer) in writers.iter_mut().enumerate() {
         writer.send_raw(format!("SET key{at} 1\r\n").as_bytes()).expect("sent");
     }
-    // Writes in doubt wait for longer than a node may be stalled.
+    // Writes with an unknown outcome wait longer than the node's stall threshold.
     let (start, mut probes, mut failures) = (Instant::now(), 0, Vec::new());
     while start.elapsed() < Duration::from_secs(15) {
         for at in [one, other] {
@@ -224,7 +224,7 @@ fn two_removals_do_not_take_the_majority_of_a_shard() {
         assert_ne!(refusal, "OK");
         refusal.contains("which is no majority")
     }));
-    // The dead one may go, and then the other once its shards have their replicas again.
+    // The dead node can be removed at once, and the live one after its shards are re-replicated.
     call_ok(cluster.node(asked).address(), &["CAIRN.RAFT", "REMOVE", &ids[dead]]);
     assert!(eventually(PATIENCE, || remove(&cluster, asked, &ids[live]) == "OK"));
     cluster.kill9(live);
@@ -246,13 +246,14 @@ fn the_status_counts_slots_where_they_are_while_they_move() {
         let shards = data_shards(&status);
         let has_moved = shards.iter().all(|shard| held(shard) == Some(4096));
         assert!(has_moved || status["is_moving"] == true || shards.is_empty(), "{status:#}");
-        // Each 1024 slots have keys.
+        // Every range of 1024 slots has keys.
         assert!(shards.iter().all(|it| it["keys"] != 0 || held(it) == Some(0)), "{status:#}");
         has_moved
     }));
 }
 
-/// The chart's hook before an upgrade. `tools` has a redis-cli that finds the pods on this machine.
+/// Spawns the Helm chart's pre-upgrade hook. `tools` holds a redis-cli wrapper that maps pod names
+/// to local ports.
 fn pre_upgrade_hook(tools: &Path, force: &str) -> Child {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../docker/kubernetes/chart/files/resize.sh");
     let path = format!("{}:{}", tools.display(), std::env::var("PATH").expect("a PATH"));
@@ -272,7 +273,8 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
         .for_each(|at| cluster.set_for(at, "client-advertise", &format!("cairn-{at}.cairn-peers")));
     let mut cluster = cluster.started();
     await_ready(&cluster);
-    // The scratch directory may allow no programs. The hook's arguments are `-e -h cairn-N.cairn-peers COMMAND...`.
+    // The scratch directory may be mounted noexec. The hook's arguments are `-e -h
+    // cairn-N.cairn-peers COMMAND...`.
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rollout-hook");
     std::fs::create_dir_all(&tools).expect("made");
     let script = format!(
@@ -299,7 +301,7 @@ fn the_charts_rollout_waits_for_a_pod_that_is_down() {
     assert!(passes(hook) && forced);
     assert!(was_waiting && line.starts_with("Waiting for cairn-0:"), "{line}");
 
-    // The rollout begins with the last pod, and may be its remedy.
+    // The rollout starts with the last pod and may fix it, so that pod may be down.
     cluster.stop(2);
     await_ready(&cluster);
     assert!(passes(pre_upgrade_hook(&tools, "false")));

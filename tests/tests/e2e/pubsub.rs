@@ -1,5 +1,5 @@
-//! Publish and subscribe: beside redis-server, with a subscriber that takes nothing, and across the nodes
-//! of a cluster of which one dies.
+//! Pub/sub: compared with redis-server, with a slow subscriber, and across a cluster that loses a
+//! node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// All that a connection is sent up to the answer to a PING of its own: nothing that was published before
-/// comes behind that.
+/// Sends a PING and returns everything received before its reply, which includes all messages
+/// published earlier.
 pub fn settle(conn: &mut Conn, word: &str) -> Vec<Reply> {
     conn.queue(&["PING", word]);
     conn.flush().expect("it is taken");
@@ -34,8 +34,8 @@ pub fn is_greeting(reply: &Reply) -> bool {
     reply.items().first().is_some_and(|first| first.text() == "server")
 }
 
-/// Has connections, one of RESP2 and two of RESP3, send requests, which begin with the connection's
-/// number; those with `;` between them at once. Returns what each was sent at each step.
+/// Runs `steps` on one RESP2 and two RESP3 connections. A step starts with the connection's index,
+/// and requests separated by `;` are pipelined. Returns what each connection received at each step.
 fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
     let mut conns = [2, 3, 3].map(|proto| Conn::open_with(address, proto).expect("it listens"));
     let mut seen = Vec::new();
@@ -46,7 +46,7 @@ fn play(address: SocketAddr, steps: &[&str]) -> Vec<String> {
             conns[who].queue(&request.split(' ').collect::<Vec<_>>());
         }
         conns[who].flush().expect("it is taken");
-        // Who has asked is answered first: then what it has published waits for the others.
+        // Drain the sender first, so that its messages are queued for the others.
         let order = [who].into_iter().chain((0..conns.len()).filter(|other| *other != who));
         for at in order {
             let mut sent = settle(&mut conns[at], &format!("settled-{number}"));
@@ -162,7 +162,7 @@ fn who_takes_nothing_is_closed_and_nobody_waits_for_it() {
     }
     let text = "x".repeat(64 << 10);
     let mut receivers = 2;
-    // The kernel keeps some megabytes for whoever does not read.
+    // The kernel buffers several megabytes for a client that does not read.
     for number in 0..10_000 {
         let message = format!("{number} {text}");
         receivers =
@@ -185,7 +185,8 @@ fn who_takes_nothing_is_closed_and_nobody_waits_for_it() {
     assert!(fast.receive().is_err());
 }
 
-/// Publishes until so many clients are said to get it: nodes tell each other a moment after.
+/// Publishes until the reply counts `receivers`. Subscriptions propagate between nodes
+/// asynchronously.
 fn until(conn: &mut Conn, channel: &str, receivers: i64) {
     let mut last = None;
     let told = eventually(PATIENCE, || {
@@ -195,7 +196,7 @@ fn until(conn: &mut Conn, channel: &str, receivers: i64) {
     assert!(told, "{last:?} receivers, not {receivers}");
 }
 
-/// The next message that is no probe.
+/// Returns the next message, skipping probes.
 fn next(conn: &mut Conn) -> String {
     loop {
         let message = conn.receive().expect("a message comes");
@@ -220,7 +221,7 @@ fn all_nodes_hear_what_is_published_on_any_and_a_dead_one_holds_up_nobody() {
         let [command, name] = if at == 0 { ["PSUBSCRIBE", "n*"] } else { ["SUBSCRIBE", "news"] };
         conn.call(&[command, name]).expect("answered");
     }
-    // Who waits is told too.
+    // Blocked clients receive messages too.
     let waiting = (leader + 1) % 3;
     subscribers[waiting].queue(&["WAIT", "7", "0"]);
     subscribers[waiting].flush().expect("it is taken");

@@ -1,4 +1,4 @@
-//! The commands that Redis 8.10 brought, judged by its documentation.
+//! The commands added in Redis 8.10, checked against its documentation.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
 fn elements_move_in_the_order_that_is_asked_for() {
     let (_scratch, node) = lone_node();
     let conn = &mut node.connect();
-    // Long elements lie in a tree.
+    // Large elements are stored in a tree.
     for len in [1, 9000] {
         let long = |text: &str| {
             words(text).iter().map(|word| word.repeat(len)).collect::<Vec<_>>().join(" ")
@@ -97,7 +97,8 @@ fn followers_move_and_deliver_what_their_leader_does() {
     let got = |mut conn: Conn| flat(&conn.receive().expect("answered"));
     let conn = &mut leader.connect();
 
-    // A client that wants more than there is holds up nobody, and keeps its place.
+    // A client blocked on more elements than the list has keeps its place in the queue, but does
+    // not block others.
     let (three, one) = (wait("BLMOVEM a b LEFT RIGHT 0 EXACTLY 3 BULK"), wait("BLPOP a 0"));
     check(conn, &[("RPUSH a 0", "1")]);
     assert_eq!(got(one), "a 0");

@@ -1,4 +1,4 @@
-//! Nodes that are configured as Redis is: by a redis.conf, by its flags, and under its programs' names.
+//! Configuring a node like Redis: with a redis.conf, Redis's flags, and Redis's program names.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Ordinary configurations of Redis start a node, and CONFIG REWRITE keeps what was set.
+//! A node starts from common Redis configurations, and CONFIG REWRITE persists changes.
 
 use std::fs;
 use std::io::Write;

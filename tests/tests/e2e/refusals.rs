@@ -1,5 +1,5 @@
-//! Starts that must be refused, with a text that says what, where, and what to do; and damage that
-//! must be survived.
+//! Startup errors, which must state the problem, its location and the remedy, and corruption that a
+//! node must tolerate.
 
 use std::fs::OpenOptions;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
@@ -13,13 +13,13 @@ use cairn_tests::node_log::Fault;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Where the two superblock copies lie, and the fields of them that these tests change: from the
-/// table in the pool's format, restated so that a change of the format is noticed here.
+/// Offsets of the two superblock copies and of the fields that these tests modify. They are
+/// duplicated from the pool format so that a format change fails here.
 const SUPERBLOCKS: [u64; 2] = [0, 1 << 20];
 const VERSION_AT: usize = 8;
 const CRC_AT: usize = 4092;
 
-/// A directory with a thousand keys, left by an orderly stop or by a kill.
+/// Creates a data directory with a thousand keys, then stops the node gracefully or kills it.
 fn filled(medium: Medium, orderly: bool) -> (Scratch, NodeOptions) {
     let scratch = Scratch::new(medium);
     let node = NodeOptions::new(scratch.path()).start();
@@ -45,7 +45,7 @@ fn has_everything(options: &NodeOptions) {
     }
 }
 
-/// Compose and Helm set those variables empty for which they have no value.
+/// Compose and Helm set variables without a value to the empty string.
 #[test]
 fn a_variable_that_is_empty_is_as_good_as_none() {
     let scratch = Scratch::new(Medium::Memory);
@@ -60,7 +60,7 @@ fn a_variable_that_is_empty_is_as_good_as_none() {
     node.stop();
 }
 
-/// The one file under `dir` whose name ends so, the first by name.
+/// Returns the first file under `dir`, by name, that ends with `suffix`.
 fn file(dir: &Path, suffix: &str) -> PathBuf {
     let mut found = Vec::new();
     files(dir, &mut found);
@@ -104,7 +104,7 @@ fn refused(options: &NodeOptions) -> Refusal {
     }
 }
 
-/// Looks for each of `parts`, whatever the case of its letters.
+/// Asserts that `text` contains all `parts`, ignoring case.
 fn contains_all(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(
@@ -131,7 +131,8 @@ fn a_port_in_use_is_named() {
     contains_all(&refusal.text, &[&port, "--port"]);
 }
 
-/// For some clients `localhost` is ::1 first. A node goes without that where it cannot have it, unless asked for.
+/// Some clients resolve `localhost` to ::1 first. Binding it is best-effort unless it is configured
+/// explicitly.
 #[needs(ipv6)]
 #[test]
 fn localhost_is_served_by_either_name_as_far_as_there_is_one() {
@@ -179,7 +180,7 @@ fn is_root() -> bool {
     status.lines().any(|line| line.starts_with("Uid:\t0\t"))
 }
 
-/// Gives both superblocks the format `version`, with checksums that fit.
+/// Sets the format version of both superblocks and updates their checksums.
 fn set_version(pool: &Path, version: u32) {
     let mut bytes = [0; 4096];
     let file = OpenOptions::new().read(true).write(true).open(pool).expect("the pool opens");
@@ -213,7 +214,7 @@ fn one_damaged_superblock_costs_nothing() {
         let options = options.expecting(Fault::Corruption);
         overwrite(&pool(scratch.path()), SUPERBLOCKS[copy] + 48, &[0xee; 64]);
         has_everything(&options);
-        // And it is mended: the other copy may go next.
+        // The copy was repaired, so the other one can be corrupted next.
         options.start().stop();
         overwrite(&pool(scratch.path()), SUPERBLOCKS[1 - copy] + 48, &[0xee; 64]);
         has_everything(&options);
@@ -254,7 +255,7 @@ fn a_removed_pool_beside_its_log_is_refused() {
     contains_all(&refusal.text, &["pool", "log", "restore"]);
 }
 
-/// The segments of the log, by name.
+/// Returns the log's segment files, sorted by name.
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     files(&dir.join("log"), &mut found);
@@ -262,7 +263,7 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// A cut behind the last record loses nothing; a cut inside what was acknowledged is refused.
+/// Truncation after the last record is harmless. Truncation of acknowledged records fails startup.
 #[test]
 #[ignore = "slow"]
 fn a_truncated_log_is_refused_or_harmless() {
@@ -289,7 +290,7 @@ fn a_truncated_log_is_refused_or_harmless() {
 // Promise: failures.md#at-a-start
 #[test]
 fn a_damaged_record_before_the_last_batch_is_refused_with_file_and_offset() {
-    // A kill soon after the writes, with commits far apart: all of them are in the log alone.
+    // With a long checkpoint interval and a prompt kill, the writes exist only in the log.
     let scratch = Scratch::new(Medium::Memory);
     let options = NodeOptions::new(scratch.path()).set("epoch-ms", "60000");
     let node = options.start();

@@ -1,8 +1,9 @@
-//! The same operations applied to pools with different pasts: replies and states must be the same.
+//! Determinism: the same operations must give the same replies and state on pools with different
+//! histories.
 //!
-//! One replica is fresh and undisturbed. The other's pool held something else before; it commits,
-//! dies, recovers from its log and frees dropped trees in between, so that nothing in it lies where
-//! it lies in the first. `CAIRN_SEED=n` repeats one history, `CAIRN_SEEDS=n` runs that many.
+//! One replica is fresh and undisturbed. The other held different data before, and between
+//! operations it checkpoints, crashes, replays its log and reclaims dropped trees, so its physical
+//! layout differs. `CAIRN_SEED=n` replays one history, and `CAIRN_SEEDS=n` runs `n` of them.
 
 use std::sync::Arc;
 
@@ -62,7 +63,7 @@ impl Replica {
         }
     }
 
-    /// Whatever may happen to a pool between two operations.
+    /// Randomly checkpoints, crashes, pins or reclaims between two operations.
     fn suffer(&mut self, rng: &mut Rng) {
         match rng.below(60) {
             0 => self.commit(),
@@ -104,13 +105,14 @@ fn entry(spec: &Spec, argv: Argv<'_>, now_ms: u64, seed: u64) -> Vec<u8> {
     out
 }
 
-/// What no replica can know of another: when keys were used, and where a walk in leaves stops.
+/// Whether the reply is specific to a replica: access statistics, and scan cursors, which depend on
+/// the leaf layout.
 fn is_local(command: CommandId) -> bool {
     use CommandId::{ObjectFreq, ObjectIdleTime};
     matches!(command, ObjectFreq | ObjectIdleTime) || command.spec().name.ends_with("scan")
 }
 
-/// Gives a pool a past: other keys, committed, then flushed.
+/// Ages a pool: writes other keys, checkpoints, then flushes.
 fn age(replica: &mut Replica, seed: u64) {
     for step in stream(seed ^ 0xa9e, STEPS / 2) {
         let Step::Call(args) = step else { continue };

@@ -1,4 +1,4 @@
-//! The Rust library against real nodes.
+//! The Rust client against real nodes.
 
 mod artifacts;
 mod commands;
@@ -18,7 +18,7 @@ use cairn_tests::scratch::{Medium, Scratch};
 use cairn_tests::{ports, process};
 use tokio::time::{sleep, timeout};
 
-/// A cached reply lives longer, so its age cannot stand in for an invalidation.
+/// Shorter than the lifetime of a cached reply, so expiry cannot mask a missing invalidation.
 const PATIENCE: Duration = Duration::from_secs(50);
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
@@ -98,7 +98,7 @@ async fn a_paused_node_and_a_killed_one_are_left() -> Result<(), Error> {
     }
 
     process::pause(cluster.node(leader).pid());
-    // The long value fills the socket, so the client's write never returns.
+    // The large value fills the socket buffer, so the client's write never returns.
     let all = async {
         tokio::join!(biased; client.get("k"), client.append("long", vec![0; 16 << 20]), news.next())
     };
@@ -169,7 +169,8 @@ async fn rust_values_are_stored_as_json() -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether each read arrives at its key's leader. A node counts the commands of its own clients.
+/// Whether each read is sent directly to its key's leader. A node counts only its own clients'
+/// commands.
 async fn goes_straight(client: &Client, cluster: &Cluster) -> Result<bool, Error> {
     let nodes: Vec<_> = cluster.nodes.iter().flatten().collect();
     let ranges = nodes[0].connect().call(&["CLUSTER", "SLOTS"]).expect("slots");

@@ -1,4 +1,5 @@
-//! Scripts as their clients see them: on a lone node, in a cluster, among others, for ever.
+//! Lua scripts, end to end: standalone, in a cluster, with concurrent clients, and in infinite
+//! loops.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -14,9 +15,9 @@ use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::rng::{self, Rng};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Deletes a lock that its holder still has: what every library's lock does.
+/// Releases a lock if the caller still holds it, as client libraries do.
 const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
-/// Counts, by what it finds.
+/// Increments a counter by read-modify-write.
 const COUNT: &str = "local n = tonumber(redis.call('get', KEYS[1]) or '0') + 1 \
                      redis.call('set', KEYS[1], n) return n";
 const FOR_EVER: &str = "redis.call('set', 'half', 'done') while true do end";
@@ -57,7 +58,8 @@ fn scripts_are_there_after_a_crash_and_a_flush() {
     }
 }
 
-/// Each script adds to a string, a long list and a large hash. A lone node in memory writes these before it logs them.
+/// Each script updates a string, a large list and a large hash. A standalone node on memory storage
+/// applies these writes before it logs them.
 // Promise: consistency.md#scripts
 #[test]
 #[ignore = "slow"]
@@ -117,7 +119,7 @@ fn what_scripts_change_reaches_clients_that_watch_listen_or_wait() {
     assert_eq!(other.receive().expect("the event comes").items()[2].text(), "queue");
 }
 
-/// Has many clients count on one key by a script; returns the last number that each was told.
+/// Increments one key by script from many clients. Returns the highest value that any of them saw.
 fn count(addresses: &[SocketAddr], clients: usize, times: u64) -> u64 {
     std::thread::scope(|scope| {
         let counting = (0..clients).map(|client| {
@@ -185,7 +187,7 @@ fn what_stands_around_a_script_keeps_its_place() {
     assert_eq!(numbers(&replies[..4]), ["OK", "2", "2", "3"]);
     assert_eq!(numbers(replies[8].items()), ["4", "5", "5"]);
     assert_eq!(numbers(&replies[9..]), ["5", "5"]);
-    // A transaction with a script in it heeds what was watched.
+    // A transaction that contains a script respects WATCH.
     ask(&mut conn, &["WATCH", "k"]);
     ask(&mut node.connect(), &["EVAL", "return redis.call('incr', 'k')", "0"]);
     ask(&mut conn, &["MULTI"]);
@@ -319,7 +321,7 @@ fn any_node_takes_scripts_and_a_dead_leader_loses_none() {
                 let conn_now = conn.get_or_insert_with(|| open().expect("a connection"));
                 match conn_now.call(&["FCALL", "count", "1", "fcalls"]) {
                     Ok(reply) if !reply.is_error() => acknowledged += 1,
-                    // It may have been counted, or not.
+                    // The outcome is unknown.
                     _ => (lost, conn) = (lost + 1, None),
                 }
             }
@@ -370,7 +372,6 @@ fn a_leader_with_an_endless_script_is_replaced() {
     cluster.assert_equal();
 }
 
-/// What both servers answer to commands about scripts.
 #[needs(redis)]
 #[test]
 fn commands_about_scripts_answer_as_redis_does() {
@@ -450,7 +451,7 @@ fn commands_about_scripts_answer_as_redis_does() {
         }
     }
     assert!(differing.is_empty(), "{}", differing.join("\n"));
-    // What one dumps the other restores.
+    // Cairn restores a function dump from Redis.
     let (mut ours, mut theirs) = (node.connect(), oracle.connect());
     ask(&mut theirs, &["FUNCTION", "LOAD", LIBRARY]);
     let dump = ask(&mut theirs, &["FUNCTION", "DUMP"]);
@@ -467,7 +468,7 @@ fn commands_about_scripts_answer_as_redis_does() {
     node.stop();
 }
 
-/// What a script publishes reaches the clients of every node, behind what it wrote.
+/// A script's messages reach subscribers on every node, after its writes.
 #[test]
 #[ignore = "slow"]
 fn what_scripts_publish_is_heard_on_every_node() {
@@ -481,7 +482,7 @@ fn what_scripts_publish_is_heard_on_every_node() {
     let mut conn = open(cluster.addresses()[1]);
     const SAY: &str =
         "redis.call('set', KEYS[1], 'v') return redis.call('publish', 'news', ARGV[1])";
-    // The nodes tell each other who subscribes, and whichever leads executes the script.
+    // Wait for the subscriptions to propagate, because the leader executes the script.
     let counted = |address| call_ok(address, &["PUBSUB", "NUMSUB", "news"]).items()[1].int();
     let is_known = || cluster.addresses().into_iter().all(|address| counted(address) == Some(3));
     assert!(eventually(Duration::from_secs(30), is_known), "three subscribe");
@@ -497,7 +498,7 @@ fn what_scripts_publish_is_heard_on_every_node() {
     }
 }
 
-/// What Redis 8.8 answers to commands that wait, and to those about the server.
+/// The expected replies to blocking and server commands are those of Redis 8.8.
 #[test]
 fn scripts_wait_for_nothing_and_ask_the_server() {
     let scratch = Scratch::new(Medium::Memory);
@@ -548,14 +549,14 @@ fn scripts_wait_for_nothing_and_ask_the_server() {
         let refusal = "ERR Write commands are not allowed from read-only scripts.";
         assert_eq!(call("EVAL_RO", words), refusal, "{words}");
     }
-    // What was taken is gone for good.
+    // The pops are durable.
     let node = node.kill9().start();
     let left = ask(&mut node.connect(), &["EVAL", "return redis.call('exists', 'l', 'z')", "0"]);
     assert_eq!(left.int(), Some(0));
     node.stop();
 }
 
-/// Rate limiters count calls by the time that they are told.
+/// Rate limiters use TIME as a unique id for each call.
 #[test]
 fn each_script_is_told_a_time_of_its_own() {
     let scratch = Scratch::new(Medium::Memory);
@@ -639,7 +640,8 @@ fn scripts_find_a_set_in_order() {
     }
 }
 
-/// All writes in a batch with a script are executed on trial, and a trial cannot do these.
+/// All writes batched with a script are executed speculatively, which snapshot commands do not
+/// support.
 #[test]
 fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
     let scratch = cairn_tests::scratch::Scratch::new(cairn_tests::scratch::Medium::Memory);
@@ -661,7 +663,7 @@ fn scripts_in_a_pipeline_with_snapshots_see_what_those_did() {
         let [create, roll_back, drop] = family;
         say(&["SET a old", create, "SET a new"]);
         assert_eq!(say(&["SET b 1", roll_back, "script"]).text(), "old", "{roll_back}");
-        // A rollback of all data is not taken in a transaction.
+        // A global rollback is not allowed in a transaction.
         if roll_back.starts_with("CAIRN.DB") {
             assert_eq!(say(&["SET a new", "MULTI", roll_back, "EXEC", "script"]).text(), "old");
             let refused = say(&["SET a new", "MULTI", roll_back, "script", "EXEC"]);

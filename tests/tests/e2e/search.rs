@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const DOCUMENTS: i64 = 300;
 const CREATE: &str = "FT.CREATE notes ON JSON PREFIX 1 note: SCHEMA $.n AS n NUMERIC $.kind AS kind TAG \
                       $.text AS text TEXT $.v AS v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
-/// In none of them two documents are equal, so each has only one right answer.
+/// No query has ties, so each has exactly one correct result.
 const QUESTIONS: [&str; 5] = [
     "FT.SEARCH notes @kind:{k1} SORTBY n DESC LIMIT 3 5",
     "FT.SEARCH notes rare|word WITHSCORES NOCONTENT",
@@ -27,7 +27,7 @@ const QUESTIONS: [&str; 5] = [
     "FT.TAGVALS notes kind",
 ];
 
-/// The words of a command; `~` stands for a blank within one.
+/// Splits a command into arguments. `~` stands for a space within an argument.
 fn words(command: &str) -> Vec<String> {
     command.split(' ').map(|word| word.replace('~', " ")).collect()
 }
@@ -106,7 +106,7 @@ fn answers_stay_the_same_while_keys_move_and_after_a_leader_dies() {
         let is_moving = layout(first)["is_moving"] == true;
         for address in cluster.addresses() {
             let now = answers(address);
-            // Scores count a key twice in the moment in which it lies in two shards.
+            // Scores count a key twice while a migration has it in two shards.
             assert_eq!((&now[0], &now[2..]), (&wanted[0], &wanted[2..]));
             assert_eq!(count(address), DOCUMENTS);
         }

@@ -1,4 +1,5 @@
-//! The Sentinel port, notices of a stop, and zones. `tests/rigs/sentinel` has real libraries, and Redis's replies.
+//! The Sentinel port, maintenance notifications, and zones. `tests/rigs/sentinel` tests real client
+//! libraries and compares replies with Redis.
 
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Mutex;
@@ -50,7 +51,7 @@ fn three(scratch: &Scratch, shards: usize) -> Cluster {
     cluster
 }
 
-/// The leader, once all nodes that are up name it.
+/// Waits until all running nodes report the leader as master, and returns its index.
 fn agreed_master(cluster: &Cluster) -> usize {
     let mut leader = 0;
     assert!(eventually(PATIENCE, || {
@@ -158,7 +159,7 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
     assert!(replies[2].text().starts_with("NOQUORUM"));
     assert!(eventually(PATIENCE, || data.is_closed()));
     assert_eq!(say(&mut cluster.node(leader).connect(), "ROLE").items()[0].text(), "slave");
-    // A library that keeps to the first Sentinel that answers has to go on to the next.
+    // A library that sticks to the first responsive Sentinel must be forced to try the next.
     assert!(eventually(PATIENCE, || conn.is_closed()));
     assert!(events.drain().is_ok());
     assert!(sentinel(cluster.node(leader)).call(&["PING"]).is_err());
@@ -167,7 +168,7 @@ fn a_node_that_is_cut_off_names_no_master_and_closes_its_clients() {
     agreed_master(&cluster);
 }
 
-/// A client that has asked for notices, as the library `name`.
+/// Connects as the library `name` and configures maintenance notifications.
 fn wanting_notices(node: &Node, name: &str, wish: &str) -> Conn {
     let mut conn = Conn::open_with(node.address(), 3).expect("it listens");
     assert_eq!(say(&mut conn, &format!("CLIENT MAINT_NOTIFICATIONS {wish}")).text(), "OK");

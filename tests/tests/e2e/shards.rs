@@ -1,5 +1,5 @@
-//! Data spread over several shards while clients use them: no key is lost, doubled or old, and what one shard
-//! answers alone all of them answer together.
+//! Resharding under load. No key is lost, duplicated or stale, and several shards give the same
+//! replies as one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,9 +16,9 @@ use cairn_tests::scratch::{Medium, Scratch};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Keys that are there before the data are spread, and never change.
+/// Number of keys that are written before resharding and never change.
 const KEYS: usize = 3000;
-/// Keys that each writer counts up.
+/// Number of counters per writer.
 const COUNTERS: usize = 100;
 
 pub(crate) fn said(conn: &mut Conn, command: &str) -> String {
@@ -35,10 +35,10 @@ pub(crate) fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
     }
 }
 
-/// A client that counts up keys of its own.
+/// A client that increments its own counters.
 struct Counting {
     stop: Arc<AtomicBool>,
-    /// Of each key how often that was acknowledged, and tried.
+    /// Yields the acknowledged and attempted increments per key.
     handle: JoinHandle<BTreeMap<String, (i64, i64)>>,
 }
 
@@ -65,7 +65,7 @@ impl Counting {
                         let count = reply.int().expect("a number");
                         assert!((*acknowledged..=*tried).contains(&count), "{key} is {count}");
                     }
-                    // A node has died, or nobody leads for a moment.
+                    // A node died, or there is briefly no leader.
                     _ => conn = None,
                 }
             }
@@ -103,7 +103,8 @@ fn check_filled(conn: &mut Conn) {
     }
 }
 
-/// Clients come as soon as a node listens, which must not keep `--shards` from what it was given for.
+/// Clients may write as soon as the node listens, which must not prevent `--shards` from taking
+/// effect.
 #[test]
 fn data_are_spread_at_birth_however_soon_clients_write() {
     let scratch = Scratch::new(Medium::Memory);
@@ -145,7 +146,7 @@ fn long_transactions_of_reads_find_keys_that_move() {
     let spreading = std::thread::spawn(move || await_spread(address, 6, PATIENCE));
     for n in (0..KEYS).cycle().take_while(|_| !spreading.is_finished()) {
         let key = format!("key:{n}");
-        // LCS has the transaction read a pinned root.
+        // LCS makes the transaction read from a pinned root.
         let asked = [vec!["MULTI"], vec!["GET", &key], vec!["LCS", &key, &key], vec!["EXEC"]];
         let exec = conn.call_all(&asked).expect("answered").remove(3);
         let found: Vec<_> = exec.items().iter().map(|reply| reply.text()).collect();
@@ -174,7 +175,7 @@ fn a_lone_node_is_spread_while_clients_write_and_starts_again_whole() {
     );
     let counting: Vec<Counting> =
         (0..3).map(|number| Counting::begin(number, vec![node.address()])).collect();
-    // One waits for a key that is not there yet, and one watches a key that another will change.
+    // One client blocks on a missing key, and another watches a key that will change.
     let (mut waiting, mut watching) = (node.connect(), node.connect());
     waiting.queue(&["BLPOP", "queue", "30"]);
     waiting.flush().expect("sent");
@@ -248,7 +249,7 @@ fn what_one_shard_answers_all_of_them_answer_together() {
         !values.items()[0].text().ends_with("0000") && values.items()[1].text().ends_with("0000")
     );
     check(&mut conn, &[("FLUSHALL", "OK")]);
-    // A database from 1 on is whole on one shard: there several keys need no hash tags.
+    // Every database except 0 is on a single shard, so multi-key commands need no hash tags.
     check(
         &mut conn,
         &[
@@ -277,14 +278,14 @@ fn what_one_shard_answers_all_of_them_answer_together() {
     assert_eq!(found.len(), KEYS);
     let sums = conn.call(&["KEYS", "key:1*"]).expect("answered").items().len();
     assert_eq!(sums, found.iter().filter(|name| name.starts_with("key:1")).count());
-    // Who waits for keys of one shard is served by whoever pushes, wherever it is connected.
+    // A client blocked on keys of one shard is served by a push from any connection.
     let (mut waiting, mut pushing) = (node.connect(), node.connect());
     waiting.queue(&["BLPOP", "queue", "20"]);
     waiting.flush().expect("sent");
     std::thread::sleep(Duration::from_millis(50));
     check(&mut pushing, &[("RPUSH queue job", "1")]);
     assert_eq!(waiting.receive().expect("served").items()[1].text(), "job");
-    // However many shards have a part in it, a command is one call.
+    // A command counts as one call, however many shards it involves.
     check(&mut conn, &[("CONFIG RESETSTAT", "OK"), ("MSET a 1 b 2 c 3 d 4 e 5", "OK")]);
     check(&mut conn, &[("DEL a b c d e", "5"), ("EXISTS a b c d e", "0"), ("DBSIZE", "*")]);
     for command in ["mset", "del", "exists", "dbsize"] {
@@ -308,7 +309,7 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
         (0..2).map(|number| Counting::begin(number, cluster.addresses())).collect();
     check(&mut conn, &[("CAIRN.CLUSTER SHARDS 6", "*")]);
     std::thread::sleep(Duration::from_millis(700));
-    // Whoever steers dies in the middle of it.
+    // Kill the coordinator during the migration.
     cluster.kill9(leader);
     cluster.up(leader);
     await_spread(cluster.node(leader).address(), 6, PATIENCE);
@@ -349,7 +350,8 @@ fn a_fourth_node_takes_its_share_and_gives_it_back_while_leaders_die() {
     check(&mut conn, &[("DBSIZE", &(KEYS + counters).to_string())]);
 }
 
-/// Taken while clients count up keys in several shards, each brought back, with kills between them.
+/// Takes snapshots while clients increment keys in several shards, rolls back to each, then kills
+/// the node.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -359,7 +361,7 @@ fn snapshots_of_several_shards_are_of_one_moment() {
     let node = options.start();
     await_spread(node.address(), 4, PATIENCE);
     let (address, stop) = (node.address(), Arc::<AtomicBool>::default());
-    // Whoever counts up one key after the other leaves the second behind by one at most, and never ahead.
+    // Each client increments two keys in order, so the second trails the first by zero or one.
     let counting: Vec<_> = (0..4)
         .map(|number| {
             let stop = Arc::clone(&stop);
@@ -402,7 +404,7 @@ fn snapshots_of_several_shards_are_of_one_moment() {
         assert!(all < before && all > 0, "{all} is not before {before}");
         before = all;
     }
-    // It is the same after a restart, and clients go on.
+    // The state survives a restart, and writes still work.
     let node = node.kill9().start();
     let mut conn = node.connect();
     assert_eq!(conn.call(&["CAIRN.SNAPSHOT", "LIST"]).expect("answered").items().len(), 1);

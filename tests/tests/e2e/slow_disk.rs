@@ -1,4 +1,4 @@
-//! A lone node on a disk: the disk stalls, or a restart has to replay.
+//! A standalone node on a disk: I/O stalls, and the bound on log replay at restart.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ fn stands_still(durability: &str) {
     let frozen = disk.freeze().expect("it freezes");
     conn.queue(&["SET", "k", "late"]);
     conn.flush().expect("sent");
-    // From then on the read of the other database has its use to log.
+    // After this delay, a read of the other database has to log the access.
     std::thread::sleep(Duration::from_secs(1));
     let mut reader = open(node.address(), PATIENCE).expect("it listens");
     let asked =
@@ -52,7 +52,7 @@ fn an_epoch_of_few_indexed_writes_ends_by_their_work() {
     let mut conn = node.connect();
     ok(&mut conn, &["FT.CREATE", "i", "SCHEMA", "t", "TEXT"]);
     let before = node.info("epoch_committed_index");
-    // All of these together are far below the operations, the bytes and the time that end an epoch.
+    // These writes stay far below the operation, byte and time limits of an epoch.
     let is_committed = (0..2000).take_while(|_| start.elapsed() < PATIENCE).any(|number| {
         let words: Vec<String> = (0..1000).map(|word| format!("w{number}x{word}")).collect();
         ok(&mut conn, &["HSET", "document", "t", &words.join(" ")]);

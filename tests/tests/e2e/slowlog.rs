@@ -1,4 +1,4 @@
-//! SLOWLOG beside redis-server's: everything that ran, in order, and no password.
+//! SLOWLOG compared with redis-server's: every executed command, in order, with passwords redacted.
 
 use cairn_needs::needs;
 use cairn_tests::node::lone_node;
@@ -51,7 +51,7 @@ const COMMANDS: &[&str] = &[
     "DEL a b",
 ];
 
-/// The commands kept, each with the name of its client.
+/// Returns the logged commands, oldest first, each with its client's name.
 fn kept(conn: &mut Conn) -> Vec<(String, String)> {
     let entries = conn.call(&["SLOWLOG", "GET", "-1"]).expect("answered");
     let mut kept: Vec<_> = entries
@@ -76,7 +76,7 @@ fn it_keeps_what_redis_keeps_and_no_password() {
     let many = format!("MGET{}", " key".repeat(40));
     let rows = COMMANDS.iter().copied().chain([long.as_str(), many.as_str()]);
     let requests: Vec<Vec<&str>> = rows.map(|row| row.split(' ').collect()).collect();
-    // One by one, and all at once.
+    // One at a time, then pipelined.
     for at_once in [false, true] {
         let [ours, theirs] = [node.address(), oracle.address()].map(|address| {
             let mut conn = Conn::open(address).expect("it listens");

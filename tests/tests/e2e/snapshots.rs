@@ -1,9 +1,8 @@
-//! Snapshots through the wire: taken, listed, dropped, rolled back to, and all of that under
-//! kill -9.
+//! Creates, lists, drops and rolls back to snapshots over RESP, under kill -9.
 //!
-//! One writer sends writes and snapshot commands in pipelines. A restarted node must hold the state
-//! after some prefix of what was sent that includes all that was acknowledged: the live data, and
-//! the names of the snapshots in their order. What a snapshot holds shows when it is rolled back to.
+//! One writer pipelines writes and snapshot commands. After a restart, the live data and the
+//! ordered snapshot names must match a prefix of the sent commands that includes all acknowledged
+//! ones. A snapshot's content is verified by rolling back to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,9 +13,9 @@ use cairn_tests::resp::{Conn, ask};
 use cairn_tests::rng::{Rng, seeds};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Keys that the writer overwrites.
+/// Number of keys that the writer overwrites.
 const KEYS: u64 = 300;
-/// Names of snapshots.
+/// Number of distinct snapshot names.
 const NAMES: u64 = 5;
 
 type Data = BTreeMap<String, String>;
@@ -34,12 +33,12 @@ enum Step {
 #[derive(Clone, Default, PartialEq)]
 struct History {
     live: Data,
-    /// From the oldest on.
+    /// Oldest first.
     snapshots: Vec<(String, Data)>,
 }
 
 impl History {
-    /// Applies a step; the reply that it must get.
+    /// Applies a step and returns its expected reply.
     fn apply(&mut self, step: &Step) -> &'static str {
         match step {
             Step::Set { key, value } => {
@@ -79,7 +78,7 @@ impl History {
         self.snapshots.iter().position(|(taken, _)| *taken == format!("s{name}"))
     }
 
-    /// Whether a node shows just this.
+    /// Whether the observed state equals this one.
     fn is_shown(&self, live: &Data, names: &[String]) -> bool {
         self.live == *live && self.snapshots.iter().map(|(name, _)| name).eq(names)
     }
@@ -114,7 +113,7 @@ fn request(step: &Step) -> Vec<String> {
     }
 }
 
-/// What a writer has sent since the last check.
+/// A writer and the steps that it has sent since the last check.
 struct Writer {
     rng: Rng,
     serial: u64,
@@ -149,7 +148,7 @@ impl Writer {
         }
     }
 
-    /// Checks what a restarted node holds, and goes on from there.
+    /// Verifies the state of a restarted node and makes it the new baseline.
     fn check(&mut self, conn: &mut Conn, seed: u64) {
         let (live, names) = shown(conn);
         let mut state = self.settled.clone();
@@ -173,7 +172,7 @@ impl Writer {
     }
 }
 
-/// The live data, and the names of the snapshots from the oldest on.
+/// Returns the live data and the snapshot names, oldest first.
 fn shown(conn: &mut Conn) -> (Data, Vec<String>) {
     let mut get = vec!["MGET".to_owned()];
     get.extend((0..KEYS).map(|key| format!("k{key}")));
@@ -199,7 +198,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
         sent: Vec::new(),
         acknowledged: 0,
     };
-    // Short epochs, so that kills come in the middle of many commits.
+    // Short epochs make kills likely to interrupt a checkpoint.
     let options = NodeOptions::new(scratch.path()).set("epoch-ms", "10");
     let mut node = options.start();
     for _ in 0..count {
@@ -213,7 +212,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
         node = options.start();
         writer.check(&mut node.connect(), seed);
     }
-    // What each snapshot that is left holds, from the newest on.
+    // Verify the remaining snapshots, newest first.
     let mut conn = node.connect();
     while let Some((name, data)) = writer.settled.snapshots.last().cloned() {
         ask(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", &name]);
@@ -227,7 +226,7 @@ fn rounds(medium: Medium, count: u64, seed: u64) {
     sound(node, scratch);
 }
 
-/// Stops the node in order and has its pool checked, bit by bit.
+/// Stops the node gracefully and runs a deep check on its pool.
 fn sound(node: Node, scratch: Scratch) {
     let (_, status) = node.stop();
     assert!(status.success(), "{status}");
@@ -254,7 +253,7 @@ fn history_survives_kills_on_a_file() {
     seeds(1).into_iter().for_each(|seed| rounds(Medium::File, 4, seed));
 }
 
-/// Each command is the last that was acknowledged before a kill: none of it is lost.
+/// Kills the node right after each command is acknowledged.
 #[test]
 #[ignore = "slow"]
 fn the_last_word_before_a_kill_counts() {
@@ -284,7 +283,8 @@ fn the_last_word_before_a_kill_counts() {
     }
 }
 
-/// A transaction that takes a snapshot takes it of what it wrote before; one cannot roll back.
+/// A snapshot taken in a transaction includes the transaction's earlier writes. ROLLBACK is not
+/// allowed in a transaction.
 #[test]
 fn a_snapshot_may_be_a_part_of_a_transaction() {
     let (_scratch, node) = lone_node();
@@ -307,8 +307,7 @@ fn a_snapshot_may_be_a_part_of_a_transaction() {
     assert!(refused.text().starts_with("ERR Command not allowed"), "{refused:?}");
 }
 
-/// What a client watches may have changed, and a value on its way in pieces is lost with an error
-/// that says so.
+/// A rollback invalidates WATCH. Creating or dropping a snapshot does not.
 #[test]
 fn a_rollback_is_told_to_whoever_depends_on_the_data() {
     let (_scratch, node) = lone_node();

@@ -1,5 +1,5 @@
-//! A few seconds of the long run (`cargo bench -p cairn-tests --bench soak`), and that its judge
-//! notices what is wrong.
+//! A few seconds of the soak test (`cargo bench -p cairn-tests --bench soak`), and a test that its
+//! checker detects errors.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use cairn_tests::scratch::Medium;
 use cairn_tests::soak::Soak;
 use cairn_tests::soak::writer::{Orders, Writer};
 
-/// For as long as you like: `cargo bench -p cairn-tests --bench soak`.
+/// For a longer run, use `cargo bench -p cairn-tests --bench soak`.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -23,7 +23,7 @@ fn churn_with_expiry_snapshots_and_kills_holds_what_the_model_holds() {
     }
 }
 
-/// One writer's keys, then one change behind its back: each kind of change is noticed.
+/// Modifies a writer's keys from another connection. The checker must detect each kind of change.
 #[test]
 #[ignore = "slow"]
 fn what_the_model_does_not_hold_is_noticed() {
@@ -40,7 +40,7 @@ fn what_the_model_does_not_hold_is_noticed() {
         writer.candidates().matching(&found, times).map(drop)
     };
     judge(&mut conn).expect("nobody has meddled yet");
-    // What has no key cannot be given a deadline.
+    // Only an existing key can be given a TTL.
     let mut written = (6..1000).map(|number| format!("w0:{number}"));
     let written =
         written.find(|key| conn.call(&["EXISTS", key]).expect("a reply").int() == Some(1));

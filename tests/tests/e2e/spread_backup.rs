@@ -1,5 +1,5 @@
-//! `cairn backup` and `cairn restore` of data that are spread over several shards and nodes: all of them are of one
-//! moment, and nothing of a backup stays behind.
+//! `cairn backup` and `cairn restore` across several shards and nodes. A backup is point-in-time
+//! across all shards and leaks no resources.
 
 use std::fs;
 use std::io;
@@ -21,7 +21,7 @@ use crate::backup::{assert_no_node, back_up, ok, restore, text};
 const PATIENCE: Duration = Duration::from_secs(60);
 const SHARDS: usize = 5;
 
-/// Three nodes, of which each lacks some shards.
+/// Starts three nodes, none of which has all shards.
 fn spread_cluster(scratch: &Scratch) -> Cluster {
     let mut cluster = Cluster::plan(scratch.path());
     cluster.set("replicas", "1");
@@ -38,14 +38,14 @@ fn spread_cluster(scratch: &Scratch) -> Cluster {
     cluster
 }
 
-/// How many snapshots each shard holds, those that no client is shown among them.
+/// Returns the number of snapshots per shard, including hidden ones.
 fn snapshots(address: SocketAddr) -> u64 {
     call_ok(address, &["CAIRN.SNAPSHOT", "INFO"]).items()[1].int().expect("a number").unsigned_abs()
 }
 
-/// Some keys of each kind, in several databases, and what concerns no key.
+/// Writes sample keys in several databases, a user and a function.
 fn add_some(address: SocketAddr) {
-    // Another node may come to lead, and then it is not known what became of a command.
+    // Retry, because a leader change leaves a command's outcome unknown.
     let add = || {
         let added = try_add_some(address);
         added.inspect_err(|error| println!("once more: {error}")).is_ok()
@@ -104,7 +104,8 @@ fn a_backup_of_shards_on_several_nodes_is_one_moment_of_every_key() {
     let address = cluster.node(0).address();
     add_some(address);
     call_ok(address, &["CAIRN.SNAPSHOT", "CREATE", "early"]);
-    // So many that some write at any moment: shards that did not hold them would not agree on one.
+    // Use enough writers that some write is always in flight, so that shards would be inconsistent
+    // unless writes were paused.
     let writers = Writers::start_over_shards(&cluster.addresses().repeat(3));
     let mut taken = Vec::new();
     for at in 0..3 {
@@ -113,7 +114,7 @@ fn a_backup_of_shards_on_several_nodes_is_one_moment_of_every_key() {
         assert!(eventually(PATIENCE, go_on));
         let least = writers.acknowledged();
         let file = back_up(cluster.node(at).address(), files.path());
-        // One more may have been under way in each writer.
+        // Each writer may have had one more write in flight.
         let most: Vec<u64> = writers.acknowledged().iter().map(|most| most + 1).collect();
         taken.push((file, least, most));
     }
@@ -136,7 +137,7 @@ fn a_backup_of_shards_on_several_nodes_is_one_moment_of_every_key() {
         assert_eq!(ok(&mut conn, &["GET", "new"]), "life");
         ok(&mut conn, &["CAIRN.SNAPSHOT", "ROLLBACK", "early"]);
         assert_eq!(ok(&mut conn, &["DBSIZE"]), "501");
-        // With no snapshot left, the data can go on moving.
+        // Resharding is possible again once no snapshot is left.
         ok(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "early"]);
         ok(&mut conn, &["CAIRN.CLUSTER", "SHARDS", "7"]);
         await_spread(new.address(), 7, PATIENCE);
@@ -195,7 +196,7 @@ fn spread_node(dir: &std::path::Path, shards: &str) -> Node {
     node
 }
 
-/// Whether it is asked for before, while or after keys move.
+/// Covers backups that start before, during and after a migration.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -239,7 +240,7 @@ fn a_backup_taken_while_data_are_being_spread_is_of_one_moment_too() {
     assert!(counts.len() > 1, "{} backups, all of them {counts:?}", taken.len());
 }
 
-/// Whoever goes away in the middle leaves nothing that holds room, or keeps the next one waiting.
+/// An abandoned backup holds no space and does not block the next one.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -257,14 +258,14 @@ fn a_backup_whose_taker_dies_leaves_nothing_behind() {
     assert!(second.text().contains("another backup"), "{second:?}");
     assert_eq!(snapshots(address), 0);
     drop(taker);
-    // From another node: it needs the same pools.
+    // A backup through another node needs the same pools.
     let begin = |at: usize| {
         let mut conn = cluster.node(at).connect();
         conn.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_past("another backup")
     };
     assert!(eventually(Duration::from_secs(10), || begin(1)));
     assert!(eventually(Duration::from_secs(10), || begin(0)));
-    // The node that was asked dies with its taker's backup.
+    // Kill the node that serves the backup.
     let mut taker = open(cluster.node(2).address(), PATIENCE).expect("it listens");
     assert!(eventually(Duration::from_secs(10), || {
         taker.call(&["CAIRN.BACKUP", "BEGIN"]).expect("answered").is_past("another backup")
@@ -278,7 +279,7 @@ fn a_backup_whose_taker_dies_leaves_nothing_behind() {
     assert!(eventually(PATIENCE, file), "it takes another one of the same pools");
 }
 
-/// A node keeps a replica for as long as a backup is taken of it, though its shard has gone to another.
+/// A node keeps a replica while a backup reads from it, even after the shard has moved away.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -310,7 +311,7 @@ fn a_backup_goes_on_when_the_shards_it_is_taken_of_move() {
         })
     };
     assert!(eventually(PATIENCE, has_moved), "{:#}", layout(address));
-    // Longer than a node waits before it gives up what it has no part in.
+    // Longer than the delay before a node deletes an unassigned replica.
     std::thread::sleep(Duration::from_secs(2));
     let (bytes, file) = (take(&mut taker), scratch.path().join("taken"));
     fs::write(&file, bytes).expect("written");
@@ -319,7 +320,7 @@ fn a_backup_goes_on_when_the_shards_it_is_taken_of_move() {
     assert_some(NodeOptions::new(&dir).set("memory", "512mb").start().address());
 }
 
-/// The bytes of the backup that a connection has begun.
+/// Reads the rest of the backup that the connection has begun.
 fn take(taker: &mut Conn) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
@@ -330,7 +331,7 @@ fn take(taker: &mut Conn) -> Vec<u8> {
     }
 }
 
-/// A follower may not know yet that the data have just been spread, or are about to be.
+/// A follower may not yet know that resharding has started or finished.
 #[test]
 #[ignore = "slow"]
 fn a_follower_that_is_asked_as_the_data_are_spread_has_all_of_them() {
@@ -353,7 +354,7 @@ fn id(node: &serde_json::Value) -> Option<&str> {
     node["node"].as_str()
 }
 
-/// As if the node had died that was to drop the moment of a backup.
+/// Simulates the crash of the node that should have dropped a backup's temporary snapshot.
 // Promise: consistency.md#snapshots-and-backups
 #[test]
 #[ignore = "slow"]
@@ -382,7 +383,7 @@ fn the_moment_of_a_backup_that_did_not_begin_goes_by_itself() {
     assert_eq!(left.items()[0].items()[1].text(), "wanted");
 }
 
-/// A member of a cluster in which others join the node with these options.
+/// Returns the options for a node that joins the cluster at peer port `to`.
 fn joining(options: &NodeOptions, to: u16) -> NodeOptions {
     let port = ports::claim(1);
     options
@@ -394,7 +395,7 @@ fn joining(options: &NodeOptions, to: u16) -> NodeOptions {
         .set("memory", "512mb")
 }
 
-/// Has two nodes join the one at `first`, which has all shards, and waits until each shard has three replicas.
+/// Joins two nodes to `first`, which has all shards, and waits until each shard has three replicas.
 fn grow(scratch: &Scratch, first: &Node, peer_port: u16) {
     let others = ["b", "c"]
         .map(|name| joining(&NodeOptions::new(&scratch.path().join(name)), peer_port).start());
@@ -426,12 +427,12 @@ fn a_cluster_begins_with_what_is_restored_or_was_a_lone_nodes() {
             .set("peer-port", &(port + PEERS_ABOVE).to_string())
             .set("cluster-secret", SECRET)
     };
-    // The lone node itself, ...
+    // Grow a cluster from the standalone node.
     let first = as_member(&options, port).set("expect", "1").start();
     assert_some(first.address());
     grow(&scratch, &first, port + PEERS_ABOVE);
     drop(first);
-    // ... and what a backup of it is made.
+    // Grow a cluster from its restored backup.
     let (port, elsewhere) = (ports::claim(1), Scratch::new(Medium::Memory));
     let dir = elsewhere.path().join("restored");
     restore(&["--from", text(&file), "--dir", text(&dir), "--new-cluster"], &[]).expect("restored");

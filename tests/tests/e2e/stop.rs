@@ -1,4 +1,4 @@
-//! An orderly stop.
+//! Graceful shutdown.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -85,7 +85,7 @@ fn check_walks_a_pool_and_health_asks_a_node() {
     options.start();
 }
 
-/// How long a stop takes while a client has sent commands, and neither reads nor goes.
+/// Measures a shutdown while clients have sent commands but neither read nor disconnect.
 fn stop_with(prepare: &[&str], sent: &[&[&str]], then: impl FnOnce(&Node)) -> Duration {
     let (_scratch, node) = lone_node();
     node.connect().call(prepare).expect("a reply");

@@ -1,7 +1,8 @@
-//! Tables that are larger than memory: their pages are fetched together, and scrubbing pushes none out.
+//! Tables larger than memory: their pages are prefetched in batches, and scrubbing evicts none from
+//! the page cache.
 //!
-//! The nodes are told that they have little memory, and start with nothing in the page cache. The kernel counts the
-//! page faults that wait for the disk, and the bytes that it reads.
+//! The nodes are configured with a small page cache and start cold. The tests count major page
+//! faults.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -15,7 +16,7 @@ use cairn_tests::process;
 use cairn_tests::resp::Conn;
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// Fields of the large hash, and as many small hashes: 70 MB together.
+/// Number of fields in the large hash, and of small hashes: 70 MB in total.
 const ROWS: u64 = 21_000;
 const ROW_BYTES: usize = 1536;
 const LOOKED_UP: u64 = 1000;
@@ -53,14 +54,14 @@ fn load(conn: &mut Conn) {
     }
 }
 
-/// Takes the pool of a node that has stopped out of the page cache.
+/// Evicts a stopped node's pool from the page cache.
 fn chill(dir: &Path) {
     let pool = File::open(dir.join("shard-0.pool")).expect("a pool");
     pool.sync_all().expect("the pool is written");
     rustix::fs::fadvise(&pool, 0, None, rustix::fs::Advice::DontNeed).expect("advice is taken");
 }
 
-/// The options of a node that has the rows, none of them in memory.
+/// Returns the options of a stopped node that has the rows on disk, but none in the page cache.
 fn loaded(scratch: &Scratch) -> NodeOptions {
     let node = NodeOptions::new(scratch.path()).set("memory", "256mb").start();
     load(&mut node.connect());
@@ -87,7 +88,7 @@ fn look_up_keys(conn: &mut Conn, first: u64) {
     }
 }
 
-/// How often the node's threads wait for the disk in a page fault meanwhile.
+/// Returns the node's major page faults during `work`.
 fn faults_during(node: &Node, work: impl FnOnce()) -> u64 {
     let faults = || -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
@@ -154,7 +155,7 @@ fn scrubbing_leaves_in_memory_what_was_there_and_no_more() {
     let is_through = || node.info("scrub_passes") != "0";
     assert!(process::eventually(Duration::from_secs(60), is_through));
     assert_eq!(call_ok(node.address(), &["CONFIG", "SET", "page-cache", "auto"]).text(), "OK");
-    // The node looks at its memory once a second. After that each page that is missing is a fault.
+    // The node reevaluates its memory once a second. After that, each uncached page causes a fault.
     std::thread::sleep(Duration::from_millis(1500));
     let [hot, cold] =
         [0, 10].map(|first| faults_during(&node, || look_up_fields(&mut conn, first)));

@@ -1,4 +1,5 @@
-//! All that a tenant has its shard keep counts against its limit. Most ways past a limit are closed to homes too.
+//! Everything that a tenant stores in its shard counts against its memory limit. Most of these
+//! checks apply to home databases too.
 
 use std::time::Duration;
 
@@ -19,10 +20,10 @@ use crate::tenant_scripts::{Tenant, tenant};
 use crate::tenants::{Login, account, call};
 
 const LIMIT: i64 = 1 << 20;
-/// The limit, the grace of a quarter, and one command.
+/// The limit, plus a 25% grace margin, plus one command.
 const MOST: i64 = LIMIT + LIMIT / 4 + (64 << 10);
 
-/// A number of CAIRN.DB INFO; -2 while no leader answers.
+/// Returns a numeric field of CAIRN.DB INFO, or -2 while there is no leader.
 fn fact(conn: &mut Conn, name: &str) -> i64 {
     call(conn, "CAIRN.DB INFO").field(name).and_then(Reply::int).unwrap_or(-2)
 }
@@ -31,7 +32,8 @@ fn held(conn: &mut Conn) -> i64 {
     fact(conn, "family-bytes")
 }
 
-/// Sends commands for each number below `count`. `#` is that number, and `%` 10,000 bytes. Returns how many got OOM.
+/// Sends `commands` for each number below `count`. `#` expands to the number and `%` to 10,000
+/// bytes. Returns the number of OOM errors.
 #[track_caller]
 fn repeat(conn: &mut Conn, commands: &str, count: usize) -> usize {
     let long = "x".repeat(10_000);
@@ -60,7 +62,7 @@ fn tenant_and_home(node: &Node) -> [Conn; 2] {
     [tenant(node, "a", "MAXMEMORY 1mb"), home(node, "h", "MAXMEMORY 1mb")]
 }
 
-/// Leaves 400 KB that only a snapshot has, and as much in keys.
+/// Leaves 400 KB in live keys and another 400 KB that only a snapshot retains.
 fn make_history(conn: &mut Conn) {
     repeat(conn, "SET k# old%", 40);
     repeat(conn, "CAIRN.DB SNAPSHOT s", 1);
@@ -85,7 +87,7 @@ fn snapshots_count_for_a_tenant_and_not_for_a_home() {
             + repeat(conn, &format!("CAIRN.DB SNAPSHOT s{round}"), 1)
     };
     let [a, h] = &mut tenant_and_home(&node);
-    // No weighing has to come in between.
+    // The limit holds even if usage is not measured between the rounds.
     assert!((0..12).map(|round| rewrite(a, round)).sum::<usize>() > 8 * 40);
     assert!(
         eventually(PATIENCE, || (LIMIT * 9 / 10..LIMIT * 7 / 4).contains(&held(a))),
@@ -163,7 +165,8 @@ fn receipts_have_a_bound_of_their_own() {
     check(b, &[(&line(7), "1")]);
 }
 
-/// Writes that a full family executes although they may take room: the rows, what they need, and the commands.
+/// Writes that may allocate but are still executed at the limit: the command's name, its setup, and
+/// the request.
 const GROWING: &[(&str, &str, &str)] = &[
     ("rename", "SET k# v", "RENAME k# #%"),
     ("renamenx", "SET k# v", "RENAMENX k# #%"),
@@ -174,14 +177,14 @@ const GROWING: &[(&str, &str, &str)] = &[
     ("xautoclaim", "XADD s * f v", "XAUTOCLAIM s g #% 0 0"),
     ("xnack", "XADD s 1-# f v; XGROUP CREATE s g# 0", "XNACK s g# FAIL IDS 200 & FORCE"),
 ];
-/// These add nothing, or a few bytes to a key once.
+/// Writes that add nothing, or a few bytes once per key.
 const HARMLESS: &str = "
     getdel delex delifeq getex del unlink expire pexpire expireat pexpireat persist flushdb flushall hdel hpersist
     hgetdel lpop rpop lmpop ltrim lrem blpop brpop blmpop srem spop function|delete function|flush zrem
     zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop xdel xtrim xack
     xackdel xcfgset xdelex xgroup|delconsumer xgroup|destroy xgroup|setid json.del json.forget json.clear json.toggle
     json.arrpop json.arrtrim ft.dropindex ft.aliasdel ft.sugdel vrem cairn.db|drop cairn.db|forget";
-/// Other tests of this file have these.
+/// Writes that other tests in this file cover.
 const TRIED_APART: &str =
     "swapdb move cairn.db|rollback cairn.db|adopt cairn.create cairn.write cairn.seal";
 
@@ -298,7 +301,7 @@ fn a_full_node_evicts_from_the_largest_tenant() {
     }
     assert!(eventually(PATIENCE, || fact(large, "keys") < 900));
     assert_eq!([small, op, &mut *strict].map(|conn| fact(conn, "keys")), [100, 100, 600]);
-    // A tenant that gives up no keys stops at the size of the largest that does.
+    // A tenant with `noeviction` can grow only to the size of the largest tenant that evicts.
     assert!(repeat(strict, "SET more# %", 500) > 300);
     assert!(repeat(strict, "EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 lua# %", 200) > 100);
     assert!(fact(large, "keys") > 500);

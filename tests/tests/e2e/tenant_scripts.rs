@@ -1,4 +1,4 @@
-//! A tenant has scripts, functions and a state of Lua of its own.
+//! Each tenant has its own scripts, functions and Lua state.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ pub(crate) struct Tenant {
 }
 
 impl Tenant {
-    /// One without limits of time, unless `limits` has them.
+    /// Creates a tenant with no time limits, unless `limits` sets them.
     pub(crate) fn new(at: SocketAddr, name: &str, limits: &str) -> Tenant {
         let line = format!("CAIRN.TENANT CREATE {name} CPU 0 TIMELIMIT 0 {limits}");
         let mut token = None;
@@ -54,7 +54,7 @@ pub(crate) fn send(conn: &mut Conn, line: &str) {
     conn.flush().expect("sent");
 }
 
-/// The line of INFO that names a long command of the first shard; empty without one.
+/// Returns INFO's description of the long-running command on shard 0, or an empty string.
 pub(crate) fn long_command(conn: &mut Conn) -> String {
     let info = said(conn, "INFO cairn");
     info.lines().find_map(|line| line.strip_prefix("long_command0:")).unwrap_or_default().to_owned()
@@ -104,7 +104,7 @@ fn nobody_else_sees_or_changes_them() {
     let dump = ask(a, &["FUNCTION", "DUMP"]);
     ask(b, &[&b"FUNCTION"[..], b"RESTORE", dump.bytes().expect("a payload")]);
     check(b, &[("FCALL f 0", "a")]);
-    // The hidden database has no number that a client could use.
+    // Clients cannot select the hidden database by number.
     let family =
         ask(a, &["CAIRN.DB", "INFO"]).field("db").and_then(|db| db.int()).expect("a number");
     check(a, &[(&format!("SELECT {}", (((1 << 21) - 2) << 32) + family), "ERR*")]);
@@ -199,7 +199,7 @@ fn they_outlive_all_but_their_tenant() {
     }
     check(&mut node.connect(), &[("FLUSHALL", "OK")]);
     check(conn, &kept);
-    // The leader notices when they change behind its back.
+    // The leader notices when a rollback changes the stored scripts.
     ask(&mut node.connect(), &["CAIRN.SNAPSHOT", "CREATE", "all"]);
     let later = load(conn, "later");
     check(&mut node.connect(), &[("CAIRN.SNAPSHOT ROLLBACK all", "OK")]);

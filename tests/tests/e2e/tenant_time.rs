@@ -1,5 +1,5 @@
-//! A tenant's commands end at its limits, and others go on beside them. The work that is cut off here would take
-//! minutes or more, so no test depends on the machine's speed.
+//! A tenant's commands are aborted at its time limit, while other clients make progress. The
+//! aborted work would take minutes or more, so no test depends on the machine's speed.
 
 use cairn_tests::cluster::Cluster;
 use cairn_tests::http;
@@ -15,7 +15,7 @@ use crate::shards::{check, said};
 use crate::tenant_scripts::{ENDLESS, Tenant, long_command, send, tenant};
 use crate::tenants::account;
 
-/// Makes the set `s` of 10,000 numbers by short commands.
+/// Builds the set `s` of 10,000 numbers with fast commands.
 fn fill(conn: &mut Conn) {
     let part = |part: u32| {
         (0..500).fold("SADD s".to_owned(), |line, n| format!("{line} {}", part * 500 + n))
@@ -23,7 +23,7 @@ fn fill(conn: &mut Conn) {
     assert!(pipeline(conn, (0..20).map(part)).iter().all(|added| added.int() == Some(500)));
 }
 
-/// The replies of a transaction that sets `k` and then has a command so many times.
+/// Runs a transaction that sets `k` and then repeats `command`. Returns its replies.
 fn transaction(conn: &mut Conn, command: &str, times: usize) -> Vec<Reply> {
     let lines = ["MULTI", "SET k changed"].into_iter().chain(std::iter::repeat_n(command, times));
     let replies = pipeline(conn, lines.chain(["EXEC"]));
@@ -64,7 +64,7 @@ fn cut_off_long_work(a: &mut Conn) {
     for command in ["SORT s STORE l", "COPY s t REPLACE", "SINTERCARD 2 s s"] {
         assert_all(&transaction(a, command, 3000), "TIMELIMIT");
     }
-    // Short commands of the same pipeline are executed, each once.
+    // Fast commands in the same pipeline are executed exactly once.
     let endless = format!("EVAL {ENDLESS} 0");
     let replies = pipeline(a, ["INCR n", &endless, &endless, &endless, "INCR n"]);
     assert_all(&replies[1..4], "TIMELIMIT");
@@ -151,7 +151,7 @@ fn a_write_does_not_wait_for_all_scripts_of_another_tenant() {
     conns.iter_mut().for_each(|conn| send(conn, &format!("EVAL {ENDLESS} 0")));
     assert!(node.comes_to_log("EVAL of tenant a has held up the writes of shard 0"));
     check(b, &[("SET k v", "OK"), ("INCR n", "1")]);
-    // Its scripts take a minute together, and most of them are still to come.
+    // The scripts take a minute in total, and most are still queued.
     assert!(eventually(PATIENCE, || long_command(&mut node.connect()).contains("command=eval")));
     assert!(node.number("total_error_replies") < 100);
 }

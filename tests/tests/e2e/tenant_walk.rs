@@ -1,4 +1,5 @@
-//! One tenant sends every command of the table, with the names and numbers of another's things as arguments.
+//! Tenant isolation: one tenant sends every command in the table, with another tenant's names and
+//! ids as arguments.
 
 use cairn_protocol::command::spec::{Arg, ArgType};
 use cairn_protocol::command::{AnsweredBy, CommandId, Flags, Spec, TABLE};
@@ -12,8 +13,8 @@ use crate::databases::pipeline;
 use crate::shards::{check, said};
 use crate::tenants::{Login, call, two_tenants};
 
-/// The engine confines a command to its database. The server's commands have to confine themselves, so a new one is
-/// added here only once it does, or else gets `for_tenants(false)` in its row.
+/// The engine confines a command to its database, but server commands must enforce isolation
+/// themselves. Add a new one here only once it does. Otherwise mark its spec `for_tenants(false)`.
 const CONFINED: &str = "
     select wait waitaof multi exec discard watch unwatch script|debug subscribe unsubscribe psubscribe punsubscribe
     publish pubsub|channels pubsub|numsub pubsub|numpat pubsub|shardchannels pubsub|shardnumsub ssubscribe
@@ -27,7 +28,8 @@ const CONFINED: &str = "
     acl|genpass acl|whoami ft.cursor cairn.create cairn.write cairn.seal cairn.read cairn.stat cairn.once cairn.in
     cairn.tenant|info";
 
-/// Both tenants and the operator have these. `#` becomes a word that only its owner knows.
+/// Commands that create the test data of both tenants and the operator. `#` expands to a word that
+/// only the owner knows.
 const THINGS: &[&str] = &[
     "FT.CREATE x SCHEMA x TEXT # TAG",
     "FT.CREATE # SCHEMA x TEXT",
@@ -54,7 +56,7 @@ fn furnish(conn: &mut Conn, word: &str) -> String {
     ask(conn, &["SCRIPT", "LOAD", &format!("return '{word}' .. cjson.encode(123456)")]).text()
 }
 
-/// All that a user can learn of its things.
+/// Returns everything that a user can observe of its test data.
 fn inventory(conn: &mut Conn, sha: &str) -> String {
     let others = [
         "DBSIZE",
@@ -73,7 +75,7 @@ fn inventory(conn: &mut Conn, sha: &str) -> String {
     format!("{all:?}")
 }
 
-/// The words of which arguments are made.
+/// The values from which arguments are drawn.
 struct Words {
     texts: Vec<String>,
     numbers: Vec<String>,
@@ -110,14 +112,14 @@ fn rows() -> impl Iterator<Item = &'static Spec> {
     })
 }
 
-/// Sends requests alone, in transactions and from scripts; returns all that was answered.
+/// Sends each request directly, from a script and in a transaction. Returns all replies.
 fn send(node: &Node, login: &Login, requests: &[Vec<String>], may_wait: bool) -> String {
     let mut conn = login.at(node);
     for request in requests {
         if !may_wait {
             conn.queue(request);
         }
-        // RESET has made it the default user.
+        // Authenticate again, in case the request was RESET.
         conn.queue(&Vec::from_iter(login.0.split(' ')));
         conn.queue(
             &[&["EVAL", "return redis.call(unpack(ARGV))", "0"].map(str::to_owned)[..], request]
@@ -194,7 +196,8 @@ fn walk(node: &Node, rounds: usize) {
         let said = send(node, &a, &requests, may_wait);
         assert!(is_clean(&said), "{requests:?}: {said}");
     }
-    // A message would come before these replies. The monitor goes first, or it would be shown the others.
+    // A leaked message would arrive before these replies. Check the monitor first, or it would see
+    // the other PINGs.
     ears.iter_mut().rev().for_each(|(ear, _)| check(ear, &[("PING", "PONG")]));
     check(&mut own, &[("MULTI", "OK"), ("GET x", "QUEUED")]);
     assert_eq!(call(&mut own, "EXEC").items().len(), 1, "its watched keys were touched");

@@ -1,4 +1,4 @@
-//! Tenants: their life, their own messages, and the limits of their connections.
+//! Tenants: lifecycle, isolation of messages, and connection limits.
 
 use std::time::{Duration, Instant};
 
@@ -12,18 +12,18 @@ use cairn_tests::scratch::{Medium, Scratch};
 use crate::databases::{PATIENCE, pipeline};
 use crate::shards::{check, said};
 
-/// The command by which a tenant logs in.
+/// A tenant's AUTH command.
 pub(crate) struct Login(pub String);
 
 impl Login {
-    /// That of a CREATE or RENEW with these words.
+    /// Runs CAIRN.TENANT CREATE or RENEW and returns the resulting login.
     pub fn of(operator: &mut Conn, words: &str) -> Login {
         let reply = call(operator, &format!("CAIRN.TENANT {words}"));
         let field = |name| reply.field(name).unwrap_or_else(|| panic!("{words}: {reply:?}")).text();
         Login(format!("AUTH {} {}", field("name"), field("token")))
     }
 
-    /// A connection in RESP3.
+    /// Opens an authenticated RESP3 connection.
     pub fn at(&self, node: &Node) -> Conn {
         let mut conn = node.connect();
         check(&mut conn, &[(&format!("HELLO 3 {}", self.0), "")]);
@@ -35,7 +35,7 @@ pub(crate) fn call(conn: &mut Conn, line: &str) -> Reply {
     pipeline(conn, [line]).remove(0)
 }
 
-/// Two tenants without a limit of time, which a busy machine would reach.
+/// Creates two tenants without time limits, which a busy machine would exceed.
 pub(crate) fn two_tenants(node: &Node) -> [Login; 2] {
     ["a", "b"].map(|name| {
         Login::of(&mut node.connect(), &format!("CREATE {name} MAXMEMORY 4mb CPU 0 TIMELIMIT 0"))
@@ -47,7 +47,7 @@ pub(crate) fn account(operator: &mut Conn, name: &str, field: &str) -> i64 {
     all.field(field).and_then(Reply::int).unwrap_or_else(|| panic!("{field}: {all:?}"))
 }
 
-/// The last part of the next message.
+/// Returns the last element of the next message.
 fn heard(conn: &mut Conn) -> String {
     let mut message = &conn.receive().expect("a message");
     while let Some(last) = message.items().last() {
@@ -144,7 +144,7 @@ fn a_file_of_users_leaves_tenants_alone() {
     check(&mut login.at(&node.kill9().start()), &[("SET k v", "OK")]);
 }
 
-/// `b` always goes first, so that `a` would hear of it before its own news.
+/// `b` always acts first, so a leaked message would reach `a` before its own.
 fn hears_only_its_own([a, b]: &[Login; 2], listens: &Node, writes: &Node) {
     let (mut ear, mut cache, mut all) = (a.at(listens), a.at(listens), a.at(listens));
     let (mut own, mut other) = (a.at(writes), b.at(writes));
@@ -188,7 +188,7 @@ fn so_it_is_at_nodes_without_its_shard() {
     let cluster = Cluster::spread(scratch.path(), 3, 3, "1");
     call_ok(cluster.node(0).address(), &["CAIRN.IN", "named", "SET", "k", "v"]);
     for at in 0..3 {
-        // They are new each time, since a message of the round before may still be on its way.
+        // Use new tenants, because a message from the previous round may still be in flight.
         let both = two_tenants(cluster.node(0));
         hears_only_its_own(&both, cluster.node((at + 1) % 3), cluster.node(at));
         let conn = both[0].at(cluster.node(1));
@@ -364,7 +364,7 @@ fn connections_keep_no_more_than_the_limit() {
     assert!(conn.call(&["EXEC"]).is_err(), "its reply would have 30 MB");
 }
 
-/// Sends so many bytes of a request that never ends.
+/// Sends `bytes` bytes of a request without completing it.
 fn begin_request(mut conn: Conn, bytes: usize) -> Conn {
     // The node may close it meanwhile.
     let _ = conn.send_raw(&[&b"*2\r\n$4\r\nECHO\r\n$9000000\r\n"[..], &vec![0; bytes]].concat());

@@ -1,5 +1,5 @@
-//! TLS for clients: other people's clients and a bare one, what they are told when they do not fit, and
-//! that nothing which holds without TLS stops holding under it.
+//! Client TLS, with third-party clients and plain rustls: errors for misconfigured clients, and the
+//! same behaviour as without TLS.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -25,7 +25,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 const PATIENCE: Duration = Duration::from_secs(20);
 const MIB: usize = 1 << 20;
 
-/// A node that speaks TLS, and where.
+/// A node and its TLS address.
 struct TlsNode {
     node: Node,
     address: SocketAddr,
@@ -33,7 +33,7 @@ struct TlsNode {
 }
 
 impl TlsNode {
-    /// With certificates for itself and for clients.
+    /// Issues node and client certificates and starts the node.
     fn start(flags: &[(&str, &str)]) -> TlsNode {
         let scratch = Scratch::new(Medium::Memory);
         let authority = Authority::new(scratch.path());
@@ -58,7 +58,7 @@ impl TlsNode {
         self.scratch.path().join(name)
     }
 
-    /// A client that shows the certificate of that name, or none.
+    /// Connects with the named client certificate, or with none.
     fn connect(&self, shows: Option<&str>) -> Conn<StreamOwned<ClientConnection, TcpStream>> {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(self.file("ca.pem")).expect("an authority");
@@ -95,7 +95,7 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
     let cli = tools::program("redis-cli");
     let base = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let python = tools::python_with(base, "redis");
-    // TLS alone.
+    // TLS only.
     let tls = TlsNode::start(&[("port", "0"), ("requirepass", "secret")]);
     let port = tls.address.port().to_string();
     assert_eq!(tls.node.address(), tls.address, "{}", tls.node.ready_line());
@@ -139,7 +139,7 @@ fn other_peoples_clients_show_their_certificates_and_the_node_its_own() {
         text(&command.output().expect("cairn runs"))
     };
     assert_eq!(health(&["--port", &port, "--tls", "--cert", cert, "--key", key]), "");
-    // As the environment of a container says it.
+    // The same options as a container's environment would set.
     let named = ["--port", "0", "--tls-port", &port, "--cacert", ca, "--cert", cert, "--key", key];
     assert_eq!(health(&named), "");
     assert!(health(&["--port", &port]).contains("speaks TLS"));
@@ -154,7 +154,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
     for version in ["TLSv1.2", "TLSv1.3"] {
         let tls = TlsNode::start(&[("tls-protocols", version)]);
         let (ours, strange) = (tls.file("ours"), tls.file("strange"));
-        // Of the same name as the one that is trusted, but with a key of its own.
+        // The untrusted CA has the trusted one's name, but a different key.
         for dir in [&ours, &strange] {
             std::fs::create_dir(dir).expect("our own directory");
         }
@@ -184,7 +184,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
             (strange.join("client"), "its certificate is of no authority"),
             (ours.join("ended"), "certificate expired"),
         ] {
-            // One line a second.
+            // The log is rate-limited to one line a second.
             std::thread::sleep(Duration::from_millis(1100));
             let said = ping(&refused);
             assert!(!said.contains("PONG"), "{version}: {}", refused.display());
@@ -201,7 +201,7 @@ fn long_values_cross_in_pipelines_that_are_sent_before_any_reply_is_read() {
     let mut conn = tls.connect(None);
     let value = Rng::new(7).bytes(6 * MIB + 3);
     assert_eq!(conn.call(&[&b"SET"[..], b"long", &value]).expect("a reply").text(), "OK");
-    // Neither side's sockets hold as much.
+    // This exceeds the socket buffers in both directions.
     for at in 0..6 {
         conn.queue(&["GET", "long"]);
         conn.queue(&[&b"SET"[..], format!("k{at}").as_bytes(), &value[at..]]);
@@ -219,7 +219,7 @@ fn long_values_cross_in_pipelines_that_are_sent_before_any_reply_is_read() {
 #[test]
 fn a_connection_ends_under_tls_as_without() {
     let tls = TlsNode::start(&[("tls-auth-clients", "optional")]);
-    // Whoever closes its half is still answered, and told that this was all.
+    // After a half-close, the client still gets its replies and then close_notify.
     let mut half = tls.connect(None);
     half.queue(&["SET", "a", "1"]);
     half.queue(&["GET", "a"]);
@@ -308,7 +308,7 @@ fn a_thousand_handshakes_that_are_not_gone_on_with_keep_nobody_out() {
     assert_eq!(tls.node.connect().call(&["PING"]).expect("a reply").text(), "PONG");
     assert_in_time(start.elapsed(), Duration::from_secs(2));
     assert!(eventually(PATIENCE, || tls.node.info("connected_clients") == "1"));
-    // The oldest had to go.
+    // The oldest pending handshake was evicted.
     idle[0].set_read_timeout(Some(PATIENCE)).expect("a socket");
     let end = idle[0].read(&mut [0]);
     let is_closed =

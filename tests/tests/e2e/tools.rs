@@ -1,5 +1,5 @@
-//! `cairn check` and `cairn inspect` before directories in every state: what they say, and with
-//! which exit code.
+//! Output and exit codes of `cairn check`, `inspect` and `repair` for data directories in every
+//! state.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -24,7 +24,7 @@ fn cairn(args: &[&str], dir: &Path) -> Output {
     command.output().expect("the cairn binary can be run")
 }
 
-/// Runs a tool; it must end with `code` and say each of `parts`.
+/// Runs a tool and asserts that it exits with `code` and prints all `parts`.
 fn says(args: &[&str], dir: &Path, code: i32, parts: &[&str]) -> String {
     let output = cairn(args, dir);
     let text =
@@ -59,7 +59,7 @@ fn fill(node: &Node) {
     conn.settle(sent);
 }
 
-/// A directory with some of everything, stopped in order.
+/// Creates a data directory with keys of several types, and stops its node gracefully.
 fn filled() -> Scratch {
     let (scratch, node) = lone_node();
     fill(&node);
@@ -131,7 +131,7 @@ fn a_deep_check_holds_indexes_against_their_keys() {
     says(&["check", "--deep"], dir, CLEAN, &["clean"]);
 }
 
-/// Has the index `i` of database 0 forget a key, in blocks that are sound.
+/// Removes a key from index `i` of database 0, leaving all blocks valid.
 fn take_out_of_index(pool: &Path, key: &[u8]) {
     let kept = PoolOptions { capacity_bytes: 1 << 30, new_hash_key: [0; 2], new_uuid: [0; 16] };
     let (mut store, mut committer, _) = Store::open_file(pool, &kept).expect("it opens");
@@ -164,7 +164,7 @@ fn a_running_node_is_not_checked_and_shows_what_holds_still() {
     assert!(!text.contains("slabs by size class"), "a running node's tree was walked: {text}");
     let (options, status) = node.stop();
     assert!(status.success(), "the node was disturbed");
-    // And the tool's own hold on the directory is gone with it.
+    // The tool left no lock on the directory.
     options.start().stop();
 }
 
@@ -206,7 +206,7 @@ fn a_flipped_bit_in_a_value_is_found_by_a_deep_check() {
 
 #[test]
 fn a_log_that_is_missing_or_damaged_is_found() {
-    // Killed, with commits far apart: the log holds what the pool has not.
+    // With a long checkpoint interval and a kill, the writes exist only in the log.
     let scratch = Scratch::new(Medium::Memory);
     let node = NodeOptions::new(scratch.path()).set("epoch-ms", "60000").start();
     let mut conn = node.connect();
@@ -305,7 +305,7 @@ fn get(node: &Node, key: &str) -> Option<String> {
     reply.bytes().map(|bytes| String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// The segment of a node's log in which these bytes are.
+/// Returns the log segment that contains `needle`.
 fn segment_with(dir: &Path, needle: &[u8]) -> PathBuf {
     let mut segments =
         fs::read_dir(dir.join("log")).expect("a log").flatten().map(|file| file.path());
@@ -316,7 +316,8 @@ fn segment_with(dir: &Path, needle: &[u8]) -> PathBuf {
     segments.find(holds).expect("the log has it")
 }
 
-/// A log that a start refuses: what can be kept is shown first, and kept when that is asked for.
+/// For a log that fails startup, `cairn repair` first reports what it can keep, and repairs only
+/// with `--accept-loss`.
 // Promise: failures.md#at-a-start
 #[test]
 #[ignore = "slow"]
@@ -341,7 +342,7 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
         ["kept: the pool", "kept: entries", " UTC", "lost: ", "cannot be read", "--accept-loss"];
     says(&["repair"], dir, DAMAGED, &parts);
     assert!(options.try_start().is_err(), "nothing was changed");
-    // A member leaves it to the others.
+    // A cluster member is not repaired: it recovers from its peers.
     fs::write(dir.join("node.json"), MEMBER).expect("written");
     says(&["repair", "--accept-loss"], dir, REFUSED, &["member", "empty --dir", "node.json"]);
     fs::remove_file(dir.join("node.json")).expect("removed");
@@ -358,7 +359,7 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
     node.stop();
     assert!(dir.join("log.damaged-1").is_dir());
 
-    // All of the log is gone: the pool is what there is.
+    // The whole log is lost, so only the pool's data remains.
     fs::remove_dir_all(dir.join("log")).expect("removed");
     says(&["repair"], dir, DAMAGED, &["is missing", "kept: the pool"]);
     let refusal = options.try_start().expect_err("its log was removed");
@@ -369,7 +370,7 @@ fn a_damaged_log_is_repaired_as_far_as_it_can_be() {
     node.stop();
 }
 
-/// A lone node whose data lie over two shards, beside the first.
+/// Creates a standalone node with two data shards besides shard 0.
 fn spread(dir: &Path) -> NodeOptions {
     let options = NodeOptions::new(dir).set("memory", "256mb").set("shards", "2");
     let node = options.start();
@@ -398,7 +399,7 @@ fn every_pool_of_a_directory_is_looked_at() {
         others.map(|pool| pool["walk"]["databases"][0]["keys"].as_u64().unwrap_or(0)).collect();
     assert!(keys.len() == 2 && keys.iter().all(|keys| *keys > 100), "{keys:?}");
     assert_eq!(keys.iter().sum::<u64>(), 500);
-    // Each superblock of the last one.
+    // Corrupt the last pool's superblocks in turn.
     let pool = dir.join("shard-2.pool");
     flip(&pool, 60);
     says(&["inspect", "--summary"], dir, MENDABLE, &["damaged"]);
@@ -406,7 +407,7 @@ fn every_pool_of_a_directory_is_looked_at() {
     says(&["inspect"], dir, DAMAGED, &["shard-2.pool"]);
 }
 
-/// What lies behind the damage and is of another shard is kept.
+/// Entries of other shards after the corruption are kept.
 // Promise: failures.md#at-a-start
 #[test]
 #[ignore = "slow"]
@@ -415,7 +416,7 @@ fn a_damaged_log_of_several_shards_is_repaired_shard_by_shard() {
     let dir = scratch.path();
     let node = spread(dir).set("epoch-ms", "60000").start();
     let mut conn = node.connect();
-    // One key in each of the two shards that have some.
+    // One key in each data shard.
     let [there, other] = ["foo", "bar"];
     for (key, value) in
         [(there, "before"), (there, "damaged-by-a-bit"), (there, "lost"), (other, "behind")]
@@ -439,6 +440,6 @@ fn a_damaged_log_of_several_shards_is_repaired_shard_by_shard() {
     assert_eq!(node.connect().call(&["DBSIZE"]).expect("a reply").int(), Some(602));
 }
 
-/// Who a node is that others count on.
+/// The `node.json` of a cluster member that has voted.
 const MEMBER: &str = r#"{"version": 1, "node": 5, "cluster": "000102030405060708090a0b0c0d0e0f",
     "first_members": [], "promised": null, "has_voted": true}"#;

@@ -1,5 +1,5 @@
-//! Clients that keep what they have read (CLIENT TRACKING), beside redis-server and through a node that
-//! does not lead; MONITOR and CLIENT PAUSE.
+//! Client-side caching (CLIENT TRACKING), compared with redis-server and through a follower. Also
+//! MONITOR and CLIENT PAUSE.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,21 +14,21 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use super::pubsub::{is_greeting, settle};
 
-/// What is told last: it comes behind all that was told of earlier changes.
+/// A marker key. Its invalidation follows those of all earlier changes.
 const LAST: &str = "~settled";
 
 /// Some connections to a server; the first speaks RESP2, the others RESP3.
 struct Scene {
     conns: Vec<Conn>,
     ids: Vec<String>,
-    /// It is told of [`LAST`].
+    /// Receives the invalidations of [`LAST`].
     listener: Conn,
 }
 
 impl Scene {
     fn of(address: SocketAddr) -> Scene {
         let open = |proto| Conn::open_with(address, proto).expect("it listens");
-        // Numbers of connections that no reply has by chance.
+        // Advance the client ids so that they cannot collide with other numbers in replies.
         (0..1000).for_each(|_| drop(Conn::open(address).expect("it listens")));
         let mut conns: Vec<Conn> = [2, 3, 3, 3].map(open).into();
         let id = |conn: &mut Conn| conn.call(&["CLIENT", "ID"]).expect("answered").text();
@@ -39,8 +39,8 @@ impl Scene {
         Scene { conns, ids, listener }
     }
 
-    /// Has a connection send requests, `idN` being the number of connection N, and returns what each was
-    /// sent.
+    /// Sends a step's requests on one connection and returns what each connection received. `idN`
+    /// stands for the client id of connection N.
     fn play(&mut self, number: usize, step: &str) -> String {
         let (who, requests) = step.split_once(' ').expect("a number and requests");
         let who: usize = who.parse().expect("a number");
@@ -57,7 +57,7 @@ impl Scene {
         let mut replies = settle(&mut self.conns[who], &word);
         self.listener.queue(&["SET", LAST, &word]);
         self.listener.flush().expect("it is taken");
-        // It is told of flushes too.
+        // The listener also receives invalidations for flushes.
         let (mut is_answered, mut is_told) = (false, false);
         while !(is_answered && is_told) {
             let reply = self.listener.receive().expect("answered or told");
@@ -138,7 +138,7 @@ fn clients_are_told_what_to_forget_as_by_redis() {
     }
 }
 
-/// The next keys that a client is to forget; None: all.
+/// Returns the keys of the next invalidation, or `None` if it covers all keys.
 fn forgotten(conn: &mut Conn) -> Option<Vec<String>> {
     let message = conn.receive().expect("it is told");
     let [kind, keys] = message.items() else { panic!("{message:?}") };
@@ -158,12 +158,12 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
         conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered")
     };
     ask(&mut conn, "CLIENT TRACKING ON");
-    // Read in time, however slow this machine is.
+    // Retry until a key is read before it expires, however slow the machine is.
     let goes = (0..).map(|number| format!("goes-{number}")).find(|key| {
         ask(&mut other, &format!("SET {key} 1 PX 500"));
         conn.queue(&["GET", key]);
         conn.flush().expect("it is taken");
-        // It may be told of one before first.
+        // An earlier key's invalidation may arrive first.
         let replies = || conn.receive().expect("answered or told");
         let reply = std::iter::repeat_with(replies).find(|reply| reply.items().is_empty());
         reply.is_some_and(|reply| reply.text() == "1")
@@ -175,7 +175,7 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
     ask(&mut other, "SET a 2");
     assert_eq!(ask(&mut conn, "GET a").text(), "2");
     ask(&mut other, "CAIRN.SNAPSHOT ROLLBACK before");
-    // It may be told late of what it read before.
+    // Skip late invalidations of earlier reads.
     while forgotten(&mut conn).is_some() {}
     assert_eq!(ask(&mut conn, "GET a").text(), "1");
     ask(&mut conn, "MGET b c");
@@ -184,15 +184,15 @@ fn what_expires_is_rolled_back_or_too_much_is_forgotten_too() {
     assert_eq!(forgotten(&mut conn).map(|keys| keys.len()), Some(1));
     assert_eq!(node.info("tracking_total_keys"), "3");
     ask(&mut other, "CONFIG SET tracking-table-max-keys 1");
-    // Two go, though nobody does anything.
+    // Two keys are evicted from the table without any further command.
     assert_eq!([(); 2].map(|()| forgotten(&mut conn).map(|keys| keys.len())), [Some(1); 2]);
     assert_eq!(node.info("tracking_total_keys"), "1");
     drop(conn);
     assert!(eventually(Duration::from_secs(60), || node.info("tracking_clients") == "0"));
 }
 
-/// A client that keeps a number while others raise it, through a node that does not lead: what it has
-/// kept when all is quiet is the last one.
+/// A client of a follower caches a counter while another client updates it. It must end up with the
+/// final value.
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
@@ -215,7 +215,7 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
     while kept != Some(last) {
         conn.queue(&["GET", "n"]);
         conn.flush().expect("it is taken");
-        // Its reply first, or the news of what it kept before.
+        // Skip invalidations of the previous value until the reply arrives.
         let reply = loop {
             let reply = conn.receive().expect("answered, or told before the patience is over");
             if reply.items().is_empty() {
@@ -224,7 +224,7 @@ fn no_change_is_missed_through_a_node_that_does_not_lead() {
         };
         kept = reply.text().parse().ok();
         if kept != Some(last) {
-            // There will be another: so there must be news.
+            // Another write will follow, so an invalidation must arrive.
             assert_eq!(forgotten(&mut conn), Some(vec!["n".to_owned()]), "kept {kept:?}");
         }
     }
@@ -261,7 +261,7 @@ fn who_monitors_is_shown_what_redis_shows() {
         "MGET a b",
         "LCS a b",
         "EVAL redis.call('set','a',1)redis.pcall('nosuch')redis.call('select',4)redis.call('get','a') 0",
-        // This script is cut off after a millisecond, and runs again.
+        // This script is interrupted after a millisecond and executed again.
         "EVAL redis.call('incr','a')for\ti=1,1e6\tdo\tend;redis.call('time') 0",
         "BLPOP none 0.01",
         "DEL last",
@@ -298,7 +298,7 @@ fn a_pause_has_clients_wait_and_ends_when_told() {
     };
     assert_eq!(ask(&mut conn, "CLIENT PAUSE 100000 WRITE"), "OK");
     assert_eq!(ask(&mut conn, "EXISTS a"), "0");
-    // That it has answered the first shows that it has both.
+    // The reply to the first command shows that the node has received both.
     ["STRLEN a", "SET a 1"]
         .iter()
         .for_each(|request| other.queue(&request.split(' ').collect::<Vec<_>>()));
@@ -320,7 +320,7 @@ fn a_pause_has_clients_wait_and_ends_when_told() {
     }
 }
 
-/// Commands as Redis 8.8 has them wait, or not, while writes are paused.
+/// CLIENT PAUSE WRITE blocks the same commands as in Redis 8.8.
 #[test]
 #[ignore = "slow"]
 fn a_pause_of_writes_holds_up_whatever_may_write() {
@@ -354,7 +354,7 @@ fn a_pause_of_writes_holds_up_whatever_may_write() {
                 other.call(&["MULTI"]).expect("answered");
                 assert_eq!(other.call(request).expect("answered").text(), "QUEUED");
             }
-            // Of a script in a transaction nobody asks what it says of itself.
+            // The flags of a script in a transaction are ignored.
             let waits = *waits || is_queued && request[0] == "EVAL";
             assert_eq!(ask(&["CLIENT", "PAUSE", "100000", "WRITE"]).text(), "OK");
             let sent: &[&str] = if is_queued { &["EXEC"] } else { request };
@@ -372,7 +372,7 @@ fn a_pause_of_writes_holds_up_whatever_may_write() {
     }
 }
 
-/// The keys that a client is told to forget before its PING is answered.
+/// Sends a PING and returns the keys invalidated before its reply.
 fn told_by_now(conn: &mut Conn) -> Vec<String> {
     conn.queue(&["PING"]);
     conn.flush().expect("it is taken");
@@ -386,7 +386,8 @@ fn told_by_now(conn: &mut Conn) -> Vec<String> {
     }
 }
 
-/// Who has heard of a write by another way, and then asks for anything, must not go on with what it keeps.
+/// A client that learns of a write out of band and then sends any command must get the invalidation
+/// before the reply.
 // Promise: consistency.md#messages
 #[test]
 #[ignore = "slow"]
@@ -401,7 +402,7 @@ fn the_news_of_a_change_comes_before_the_next_reply() {
         writer.call(&["SET", &key, "v"]).expect("answered");
         assert_eq!(told_by_now(&mut conn), [key], "change {number}");
     }
-    // Another connection may be told in its place.
+    // The same holds with REDIRECT.
     let mut listener = Conn::open_with(node.address(), 3).expect("it listens");
     let id = listener.call(&["CLIENT", "ID"]).expect("answered").text();
     conn.call(&["CLIENT", "TRACKING", "OFF"]).expect("answered");
@@ -417,10 +418,10 @@ fn the_news_of_a_change_comes_before_the_next_reply() {
     }
 }
 
-/// How a client keeps what it reads, what it asks for, and the keys that it is told of afterwards.
+/// A tracking mode, the requests, and the keys that are then expected to be invalidated.
 type Row<'a> = (&'a str, &'a [&'a [&'a str]], &'a [&'a str]);
 
-/// What clients keep of scripts' reads, as Redis 8.8 tells them.
+/// Reads in scripts are tracked as in Redis 8.8.
 #[test]
 fn what_a_script_reads_for_a_client_it_is_told_of() {
     const GET: &str = "return redis.call('get', KEYS[1])";

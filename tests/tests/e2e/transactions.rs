@@ -1,4 +1,4 @@
-//! Transactions among clients that want the same keys at the same time.
+//! Transactions of clients that contend for the same keys.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use cairn_tests::node::{NodeOptions, lone_node};
 use cairn_tests::resp::{Conn, Reply, ask};
 use cairn_tests::scratch::{Medium, Scratch};
 
-/// One increment by reading, adding and writing under WATCH; how often it had to be tried.
+/// Increments `key` by read-modify-write under WATCH. Returns the number of attempts.
 fn increment(conn: &mut Conn, key: &str) -> u64 {
     for tries in 1.. {
         ask(conn, &["WATCH", key]);
@@ -25,7 +25,7 @@ fn increment(conn: &mut Conn, key: &str) -> u64 {
     unreachable!("one of those who try succeeds")
 }
 
-/// Without EXEC's look at the writes that are on their way this test goes red.
+/// Fails if EXEC does not check in-flight writes.
 // Promise: consistency.md#transactions-and-watch
 #[test]
 #[ignore = "slow"]
@@ -54,7 +54,7 @@ fn no_increment_under_watch_is_lost() {
     }
 }
 
-/// Moves one from the left to the right counter, again and again.
+/// Repeatedly transfers 1 from the left counter to the right. Returns the number of transfers.
 fn transfer(address: SocketAddr, stop: &AtomicBool) -> u64 {
     let mut conn = Conn::open(address).expect("the node listens");
     let mut done = 0;
@@ -71,8 +71,7 @@ fn transfer(address: SocketAddr, stop: &AtomicBool) -> u64 {
     done
 }
 
-/// What two readers see of two counters: their sum never changes, and what one client has seen to
-/// be done stays done.
+/// Checks that the sum of the two counters never changes and that reads are monotonic.
 fn observe(address: SocketAddr, stop: &AtomicBool, protocol: u8) {
     let mut conn = Conn::open_with(address, protocol).expect("the node listens");
     let mut last = 0;
@@ -199,7 +198,7 @@ fn long_replies_behind_a_write_come_in_order_and_are_not_gathered() {
     node.stop();
 }
 
-/// What a process holds of memory that is no file's.
+/// Returns a process's anonymous resident memory in MiB.
 fn resident_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));

@@ -1,5 +1,5 @@
-//! COMMANDLOG, CLUSTER SLOT-STATS and HOTKEYS: what single commands, slots and keys take. The numbers are what
-//! valkey-server 9.1 and redis-server 8.8 answer for the same commands.
+//! COMMANDLOG, CLUSTER SLOT-STATS and HOTKEYS: resource usage by command, slot and key. The
+//! expected numbers come from valkey-server 9.1 and redis-server 8.8.
 
 use cairn_tests::node::{Node, NodeOptions};
 use cairn_tests::ports;
@@ -10,7 +10,7 @@ fn ask(conn: &mut Conn, request: &str) -> Reply {
     conn.call(&request.split(' ').collect::<Vec<_>>()).expect("answered")
 }
 
-/// The fields of a reply that has names and values in turn.
+/// Returns a field of a reply with alternating names and values.
 fn field(reply: &Reply, name: &str) -> Reply {
     reply.field(name).unwrap_or_else(|| panic!("no {name} in {reply:?}")).clone()
 }
@@ -33,7 +33,7 @@ fn large_requests_and_replies_are_kept() {
         });
         told.collect::<Vec<_>>()
     };
-    // A megabyte, unless somebody says otherwise.
+    // The default threshold is a megabyte.
     let value = "v".repeat(2 << 20);
     ask(&mut conn, &format!("SET long {value}"));
     ask(&mut conn, "GET long");
@@ -59,7 +59,7 @@ fn large_requests_and_replies_are_kept() {
     ];
     let words: Vec<Vec<&str>> =
         requests.iter().map(|request| request.split(' ').collect()).collect();
-    // One by one, and all at once.
+    // One at a time, then pipelined.
     for at_once in [false, true] {
         ask(&mut conn, "COMMANDLOG RESET LARGE-REQUEST");
         ask(&mut conn, "COMMANDLOG RESET LARGE-REPLY");
@@ -73,7 +73,7 @@ fn large_requests_and_replies_are_kept() {
         assert_eq!(sizes(&mut conn, "LARGE-REPLY"), wanted(&[("MGET", 162)]));
         assert_eq!(sizes(&mut conn, "LARGE-REQUEST"), wanted(&[("SET", 100), ("SETRANGE", 190)]));
     }
-    // The slow log has a name here too.
+    // The slow log is also available through COMMANDLOG.
     ask(&mut conn, "CONFIG SET commandlog-execution-slower-than 0");
     let shown = ask(&mut conn, "CONFIG GET slowlog-log-slower-than");
     assert_eq!(shown.items()[1].text(), "0");

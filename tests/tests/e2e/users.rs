@@ -1,4 +1,5 @@
-//! Users: what they may do, on every node, in scripts and transactions, after restarts and rollbacks.
+//! ACL users: enforcement on every node, in scripts and transactions, and after restarts and
+//! rollbacks.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::shards::said;
 
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs commands, and compares what each is answered.
+/// Runs commands and checks each reply.
 #[track_caller]
 fn check(conn: &mut Conn, rows: &[(&str, &str)]) {
     for (command, wanted) in rows {
@@ -58,7 +59,7 @@ fn a_user_does_what_it_may_and_no_more() {
             ("EXEC", "EXECABORT Transaction discarded because of previous errors."),
         ],
     );
-    // Scripts are held to it too: by the keys they name, and by those they do not.
+    // ACLs apply to scripts, for both declared and undeclared keys.
     let get = "return redis.pcall('get', ARGV[1])";
     let mut eval = |command: &[&str]| app.call(command).expect("answered").text();
     assert_eq!(eval(&["EVAL", get, "0", "app:a"]), "1");
@@ -78,15 +79,15 @@ fn a_user_does_what_it_may_and_no_more() {
         entry[2..10],
         ["reason", "key", "context", "lua", "object", "other", "username", "app"]
     );
-    // The log of denials names the command.
+    // The ACL log names the command.
     check(&mut app, &[("GET other", no_key)]);
     let log = admin.call(&["ACL", "LOG", "1"]).expect("answered");
     let client = log.items()[0].items().iter().map(Reply::text).find(|part| part.contains("addr="));
     assert!(client.as_ref().is_some_and(|client| client.contains("cmd=get ")), "{client:?}");
-    // Of several logins in one HELLO the last counts.
+    // The last of several AUTH clauses in a HELLO wins.
     let hello = app.call(&["HELLO", "2", "AUTH", "app", "wrong", "AUTH", "app", "pw"]);
     assert!(!hello.expect("answered").is_error());
-    // What it may do changes for connections that are there.
+    // ACL changes apply to existing connections.
     check(&mut admin, &[("ACL SETUSER app ~other", "OK")]);
     check(&mut app, &[("GET other", "x")]);
     check(&mut admin, &[("CLIENT KILL USER nobody", "ERR No such user 'nobody'")]);
@@ -135,7 +136,7 @@ fn users_outlive_restarts_and_rollbacks() {
     let node = node.kill9().start();
     assert!(is_so(node.address()));
     logged_in(node.address(), "stays", "pw");
-    // The default user too, whose password is then the cluster's affair.
+    // The default user persists too, and its password is then replicated state.
     let mut admin = node.connect();
     check(&mut admin, &[("ACL SETUSER default resetpass >secret", "OK"), ("PING", "PONG")]);
     let node = node.kill9().start();
@@ -152,7 +153,8 @@ fn users_outlive_restarts_and_rollbacks() {
     check(&mut conn, &[("AUTH other", "OK")]);
 }
 
-/// Nobody who was locked out before a rollback has a moment to come back in, nor has what is changed right behind it.
+/// A rollback never restores a deleted user, even briefly, and does not undo an ACL change
+/// pipelined right after it.
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
@@ -191,7 +193,7 @@ fn a_rollback_brings_nobody_back() {
     }
 }
 
-/// Whoever waits for a key waits by the rules of the moment when something comes.
+/// A blocked client is subject to the ACL rules in force when data arrives.
 // Promise: consistency.md#users
 #[test]
 fn who_waits_loses_what_its_user_loses() {
@@ -212,7 +214,7 @@ fn who_waits_loses_what_its_user_loses() {
         conn.queue(&asks.split(' ').collect::<Vec<_>>());
         conn.flush().expect("sent");
         assert!(waits(&mut admin), "{asks}");
-        // What changes nothing for it leaves it alone.
+        // Unrelated ACL changes leave the client blocked.
         check(&mut admin, &[("ACL SETUSER w -flushall", "OK"), ("ACL SETUSER z on", "OK")]);
         assert!(waits(&mut admin), "{asks}");
         let before = said(&mut admin, is_there).parse::<i64>().unwrap_or(0);
@@ -227,7 +229,8 @@ fn who_waits_loses_what_its_user_loses() {
         assert!(told.starts_with("NOPERM"), "{asks}, {ends}: {told}");
         assert_eq!(said(&mut admin, is_there), (before + 1).to_string(), "{asks}: it is gone");
     }
-    // Who is gone is closed, and what was queued is not executed by other rules than it was judged by.
+    // A deleted user is disconnected, and queued commands never run under rules that they were not
+    // checked against.
     check(&mut admin, &[("ACL SETUSER w reset on nopass ~* +@all", "OK")]);
     let mut conn = logged_in(node.address(), "w", "x");
     check(&mut conn, &[("MULTI", "OK"), ("SET k v", "QUEUED")]);
