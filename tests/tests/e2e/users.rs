@@ -291,7 +291,7 @@ fn a_cluster_agrees_on_its_users() {
     let follower = addresses[(leader + 1) % 3];
     call_ok(addresses[leader], &["SET", "other", "x"]);
     call_ok(follower, &["ACL", "SETUSER", "app", "on", ">pw", "~app:*", "+@all"]);
-    // At once where it was said, and soon everywhere.
+    // The change applies at once on the node that received it, and soon on all others.
     let mut app = logged_in(follower, "app", "pw");
     let get = "return redis.pcall('get', ARGV[1])";
     let text = app.call(&["EVAL", get, "0", "other"]).expect("answered").text();
@@ -309,7 +309,8 @@ fn a_cluster_agrees_on_its_users() {
     cluster.assert_equal();
 }
 
-/// What anybody is told in the first moments of a node that has been started.
+/// Asserts that a node that has just started rejects unauthenticated requests and the stale
+/// `logins`.
 fn first_answers(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
     let start = Instant::now();
     while start.elapsed() < Duration::from_millis(500) {
@@ -325,7 +326,7 @@ fn first_answers(address: SocketAddr, console: SocketAddr, logins: &[&str]) {
     }
 }
 
-/// A member that comes back, and one that joins, let nobody in by rules that do not hold.
+/// A member that restarts or joins never authenticates a client with stale ACL rules.
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
@@ -359,7 +360,7 @@ fn a_member_knows_its_users_before_it_lets_anybody_in() {
     }
 }
 
-/// One that finds no leader goes by what it knows, until it hears better.
+/// A member without a leader uses its last known ACL rules until it catches up.
 // Promise: consistency.md#users
 #[test]
 #[ignore = "slow"]
@@ -393,7 +394,7 @@ fn a_member_without_a_leader_goes_by_what_it_knows_and_closes_whom_it_let_in() {
     check(ann, &[("PING", "PONG")]);
 }
 
-/// Protected mode refuses those machines until there is one.
+/// Protected mode rejects remote clients until a password is set.
 #[test]
 fn a_node_that_other_machines_reach_without_a_password_says_so() {
     let scratch = Scratch::new(Medium::Memory);
@@ -401,7 +402,7 @@ fn a_node_that_other_machines_reach_without_a_password_says_so() {
     let node = options.start();
     assert!(node.comes_to_log("no password is set"), "{}", node.log());
     let node = node.kill9().set("requirepass", "pw").start();
-    // What it says of that it has said by now.
+    // Any warning has been logged by the time the node accepts connections.
     drop(open(node.address(), PATIENCE).expect("it listens"));
     assert_eq!(node.log().matches("no password is set").count(), 0, "{}", node.log());
 }

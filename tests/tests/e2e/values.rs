@@ -1,4 +1,4 @@
-//! Commands on values that came after Redis 7.2, as clients use them: by typed methods, in transactions and in
+//! Data commands added after Redis 7.2, through typed client methods, in transactions and in
 //! scripts.
 
 use std::time::Duration;
@@ -89,7 +89,7 @@ async fn collections(client: &Client) -> Result<(), Error> {
 fn transactions_and_scripts_have_the_newer_commands() {
     let (_scratch, node) = lone_node();
     let mut conn = node.connect();
-    // They leave nothing behind.
+    // The sequence deletes its keys, so it can be repeated.
     let commands: &[&[&str]] = &[
         &["SET", "a", "1", "IFNE", "x"],
         &["MSETEX", "2", "a", "2", "b", "3", "KEEPTTL"],

@@ -1,7 +1,8 @@
-//! A command that panics, or finds no room, costs its client an error and the others a pause. Builds with debug
-//! assertions panic at an argument that begins with the word in `TEST_CAIRN_PANIC_AT`, after the handler has written.
+//! A command that panics or runs out of space is aborted: its client gets an error, and other
+//! clients see only a pause. Builds with debug assertions panic, after the handler has written, on
+//! an argument that starts with the word in `TEST_CAIRN_PANIC_AT`.
 //!
-//! `CAIRN_ROUNDS=n` kills so many times.
+//! `CAIRN_ROUNDS=n` sets the number of kills.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -93,7 +94,7 @@ fn await_equal(cluster: &Cluster) {
     assert!(eventually(PATIENCE, are_equal), "{:?}", digests());
 }
 
-/// Sends a panic along each way that a command can take.
+/// Triggers a panic on every execution path.
 fn panic_in_every_way(address: SocketAddr) {
     let mut conn = open(address, PATIENCE).expect("it listens");
     let mut listener = open(address, PATIENCE).expect("it listens");
@@ -112,7 +113,7 @@ fn panic_in_every_way(address: SocketAddr) {
         (0..3).map(|_| listener.receive().expect("told").items()[2].text()).collect();
     assert_eq!(told, ["l", "l", "end"], "each push that counts is told once");
 
-    // The first panics on trial, the second only once it is agreed on.
+    // The first panics during speculative execution, the second only after it is committed.
     for word in ["poison", "poison-late"] {
         let script =
             "redis.call('rpush', KEYS[1], 'd') return redis.pcall('rpush', KEYS[1], ARGV[1])";
@@ -169,7 +170,8 @@ fn run(command: &[&str], dir: &Path) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// As a build leaves it that has died of the panic: the entry is in the log, and nothing says that it is void.
+/// Simulates a build that crashed on the panic: the entry is in the log, but is not marked as
+/// aborted.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
 #[ignore = "slow"]
@@ -187,7 +189,7 @@ fn a_directory_opens_whose_log_holds_a_panic() {
     }
 }
 
-/// Here a run has applied the operation before, so it may have been acknowledged.
+/// An earlier run applied the operation, so it may have been acknowledged.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
 #[ignore = "slow"]
@@ -207,7 +209,7 @@ fn only_an_operator_gives_up_what_a_lone_node_has_applied_before() {
     check(&mut options.start().connect(), &[("RPUSH l b", "2")]);
 }
 
-/// Has a transaction write a hundred times what its bytes tell.
+/// Runs a transaction whose index updates write a hundred times the size of its request.
 fn outgrow_the_pool(address: SocketAddr, (db, limit): (u32, &str), tags: Vec<String>, oom: &str) {
     let mut conn = open(address, PATIENCE).expect("it listens");
     let fields = (0..100).map(|n| format!(" t AS t{n} TAG")).collect::<String>();
@@ -240,7 +242,7 @@ fn a_transaction_that_outgrows_the_pool_is_refused_whole() {
     plan.set("memory", "16mb");
     let cluster = plan.started();
     let address = cluster.node(cluster.leader()).address();
-    // The database's limit ends the trial, long before the pool is full.
+    // The database's limit stops speculative execution long before the pool is full.
     let short = (0..100_000).map(|n| format!("{n:05}")).collect();
     outgrow_the_pool(address, (20, "2mb"), short, "OOM this database");
     let long = (0..2400).map(|n| format!("{n:0250}")).collect();
@@ -268,7 +270,8 @@ fn a_member_that_fails_alone_takes_the_pool_of_another() {
     for (round, leader) in [1, 0].into_iter().enumerate() {
         have_lead(&mut cluster, leader);
         let (key, other) = (format!("l{round}"), cluster.node(2).address());
-        // A leader that fails cannot know whether the others will, so its client may learn nothing.
+        // A leader that fails cannot know whether its followers will, so the client may get no
+        // reply.
         let reply =
             open(other, PATIENCE).and_then(|mut conn| conn.call(&["RPUSH", &key, "poison"]));
         assert!(reply.as_ref().map_or(leader == 0, |reply| reply.int() == Some(1)), "{reply:?}");
@@ -280,7 +283,8 @@ fn a_member_that_fails_alone_takes_the_pool_of_another() {
     cluster.assert_equal();
 }
 
-/// The leader acknowledges a write at which both others fail, and dies. They wait.
+/// The leader acknowledges a write that panics on both followers, then dies. The followers are
+/// stuck.
 fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
     let mut cluster = Cluster::plan(dir);
     cluster.set("epoch-ms", "60000");
@@ -289,10 +293,10 @@ fn stuck_behind_a_dead_leader(dir: &Path) -> Cluster {
     have_lead(&mut cluster, 0);
     call_ok(cluster.node(0).address(), &words("RPUSH l a"));
     check(&mut cluster.node(0).connect(), &[("RPUSH l poison", "2")]);
-    // The others get the bug with their next start.
+    // Restart the followers with the bug.
     drop(cluster);
     for options in &options[1..] {
-        // Without it they replay the entry.
+        // Without this file they replay the entry.
         let _ = std::fs::remove_file(options.dir().join("shard-0.pool.resume"));
     }
     let bug = |(at, options)| if at == 0 { options } else { trapped(options) };
@@ -327,13 +331,14 @@ fn an_operator_gets_a_cluster_past_an_operation() {
     assert!(eventually(PATIENCE, || run(&["repair"], &dir).1.contains("is stuck")));
     assert!(run(&["repair", "--accept-loss"], &dir).0);
     call_ok(cluster.node(2).address(), &words("RPUSH l b"));
-    // It has executed the void operation, and is set right.
+    // The old leader executed the aborted operation, and must converge with the others.
     cluster.up(0);
     await_equal(&cluster);
     assert_eq!(texts(&call_ok(cluster.node(0).address(), &words("LRANGE l 0 -1"))), ["a", "b"]);
 }
 
-/// Pushes numbers onto a list of its own, with poison between them. Returns those that were acknowledged.
+/// Pushes numbers onto its own list, mixed with values that cause panics. Returns the acknowledged
+/// numbers.
 fn push_among_panics(
     (key, seed): (&str, u64),
     addresses: &[SocketAddr],
@@ -373,7 +378,8 @@ fn is_of_a_failover(reply: &Reply) -> bool {
     ["CLUSTERDOWN", "TRYAGAIN", "LOADING"].iter().any(|code| reply.text().starts_with(code))
 }
 
-/// Has clients write and panic while `kill` is called again and again. Then nothing acknowledged is missing.
+/// Calls `kill` repeatedly while clients write and cause panics, then checks that no acknowledged
+/// write is lost.
 fn storm(addresses: &[SocketAddr], mut kill: impl FnMut(&mut Rng)) {
     let seed = seeds(1)[0];
     println!("CAIRN_SEED={seed}");
@@ -451,7 +457,8 @@ fn panics_and_kills_lose_nothing_over_shards() {
     await_equal(&cluster);
 }
 
-/// The leader sets out to take the pool of a member that has applied the operation, and that member dies.
+/// The leader starts a snapshot transfer from a member that applied the operation, and that member
+/// dies.
 // Promise: failures.md#a-command-that-fails-inside
 #[test]
 #[ignore = "slow"]
@@ -459,7 +466,7 @@ fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = cluster(scratch.path(), &[0, 1], 1);
     have_lead(&mut cluster, 0);
-    // No pool can arrive where a directory has its name.
+    // A directory in place of the incoming file makes snapshot transfers fail.
     let incoming = [0, 1].map(|at| cluster.options(at).dir().join("shard-0.pool.incoming"));
     incoming.iter().for_each(|path| std::fs::create_dir(path).expect("is made"));
     process::pause(cluster.node(1).pid());
@@ -468,7 +475,7 @@ fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
     conn.flush().expect("sent");
     let has_failed = || cluster.node(0).log().contains("was not taken");
     assert!(eventually(PATIENCE, has_failed));
-    // It has led since, or may have.
+    // This node may have been the leader in the meantime.
     cluster.kill9(2);
     process::signal(cluster.node(1).pid(), "CONT");
     let dir = cluster.options(0).dir().to_owned();

@@ -1,4 +1,4 @@
-//! Clients that wait for keys, through nodes that lead their shard, have a replica of it, or have none.
+//! Blocking commands through nodes that lead the key's shard, follow it, or have no replica of it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use serde_json::Value;
 const PATIENCE: Duration = Duration::from_secs(60);
 const SHARDS: usize = 4;
 
-/// Clients wait for keys of shards that their node has no replica of.
+/// Clients block on keys of shards that their node has no replica of.
 #[test]
 #[ignore = "slow"]
 fn who_waits_is_served_in_turn_where_the_shard_is_led() {
@@ -22,7 +22,7 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
     let mut cluster = Cluster::spread(scratch.path(), SHARDS, 3, "1");
     let addresses = cluster.addresses();
     for key in 0..8 {
-        // One replica a shard: two of the three nodes have none.
+        // With one replica per shard, two of the three nodes have none.
         let queue = format!("queue:{key}");
         let mut waiting: Vec<Conn> = (0..6)
             .map(|at| blocked(PATIENCE, addresses[at % 3], &["BLPOP", &queue, "0"]))
@@ -44,7 +44,7 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
             assert_eq!(entries.len(), 1, "{reply:?}");
             assert_eq!(entries[0].items()[1].items()[1].text(), "new");
         }
-        // Who waits for a list waits on when the key holds something else, and has an error if it does already.
+        // A blocked client stays blocked when the key gets another type, but a new BLPOP fails.
         let mut waits = blocked(PATIENCE, addresses[key % 3], &["BLPOP", &queue, "0"]);
         call_ok(addresses[0], &["SET", &queue, "text"]);
         let mut refused = open(addresses[key % 3], PATIENCE).expect("it listens");
@@ -64,14 +64,14 @@ fn who_waits_is_served_in_turn_where_the_shard_is_led() {
     cluster.stop(0);
 }
 
-/// The nodes in a list of them, or of their numbers.
+/// Returns the node ids in a JSON array of nodes or of ids.
 fn names(list: &Value) -> BTreeSet<String> {
     let list = list.as_array().into_iter().flatten();
     let name = |node: &Value| node.as_str().or(node["node"].as_str()).map(str::to_owned);
     list.filter_map(name).collect()
 }
 
-/// Replicas leave nodes whose clients wait, and come back.
+/// Moves replicas away from nodes with blocked clients, and back.
 #[test]
 #[ignore = "slow"]
 fn every_element_goes_to_one_client_while_replicas_come_and_go() {
@@ -98,7 +98,7 @@ fn every_element_goes_to_one_client_while_replicas_come_and_go() {
         });
         let order = ["CAIRN.CLUSTER", "MOVE", &shard, &from, &to];
         let mut conn = open(addresses[0], PATIENCE).expect("it listens");
-        // The cluster evens out replicas by itself: this one may have gone elsewhere meanwhile.
+        // Automatic rebalancing may have moved this replica in the meantime.
         if conn.call(&order).expect("answered").is_error() {
             continue;
         }
@@ -116,7 +116,7 @@ fn every_element_goes_to_one_client_while_replicas_come_and_go() {
     assert_eq!(outcome.errors, Default::default());
 }
 
-/// Who waits and gets nothing costs nothing, whichever node it came to.
+/// Idle blocked clients cost nothing, whichever node they are connected to.
 #[test]
 #[ignore = "slow"]
 fn a_thousand_idle_waits_take_neither_processor_time_nor_log() {
@@ -149,12 +149,12 @@ fn a_thousand_idle_waits_take_neither_processor_time_nor_log() {
         assert!(eventually(PATIENCE, wait), "{address}");
         let with = cost();
         println!("{address}: {with:?}, without: {without:?}");
-        // A tenth of a core for three nodes is what such a look errs by where tests share the machine.
+        // Allow a tenth of a core for measurement noise on a shared machine.
         assert!(with.0 < without.0 + 0.1 && with.1 < without.1 + 20_000, "{with:?} {without:?}");
     }
 }
 
-/// Scripts may answer what they like while keys move.
+/// During a migration, a script's reply must not be mistaken for an internal redirect.
 #[test]
 #[ignore = "slow"]
 fn no_text_of_a_reply_has_a_script_executed_again() {
@@ -186,7 +186,7 @@ fn no_text_of_a_reply_has_a_script_executed_again() {
     }
 }
 
-/// A client waits again as soon as it has its element, and the next one is pushed at that moment.
+/// A client blocks again as soon as it gets an element, racing with the next push.
 #[test]
 #[ignore = "slow"]
 fn a_fast_exchange_loses_no_element() {

@@ -1,5 +1,5 @@
-//! Several clients in a scripted order, at a node and at redis-server: after each line both must have
-//! answered the same clients with the same bytes.
+//! Runs several clients in a scripted order against a node and redis-server. After each line, both
+//! servers must have sent the same bytes to the same clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -12,9 +12,9 @@ use cairn_tests::resp::{Conn, Reply};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Whatever listens.
+/// A server under test.
 pub trait Server {
-    /// Where.
+    /// Returns its client address.
     fn address(&self) -> SocketAddr;
 }
 
@@ -24,7 +24,7 @@ impl Server for Node {
     }
 }
 
-/// Whether a client waits for a key.
+/// Whether the client is blocked on a key.
 pub fn is_blocked(address: SocketAddr, id: &str) -> bool {
     flags(&mut Conn::open(address).expect("it listens"), id).contains('b')
 }
@@ -35,7 +35,7 @@ fn flags(conn: &mut Conn, id: &str) -> String {
     flags.unwrap_or_default().to_owned()
 }
 
-/// One server's clients, by the letters of the script.
+/// One server's clients, keyed by their letters in the script.
 struct Side {
     address: SocketAddr,
     control: Conn,
@@ -43,13 +43,14 @@ struct Side {
     protocol: u8,
 }
 
-/// What clients were answered.
+/// Replies by client.
 type Answers = BTreeMap<char, Vec<Reply>>;
 
 impl Side {
     fn start(address: SocketAddr, protocol: u8) -> Side {
         let mut control = Conn::open(address).expect("it listens");
-        // A client of the play before would take elements, until the server has noticed that it is gone.
+        // A blocked client of the previous script could consume elements until the server notices
+        // its disconnect.
         let mut clients = || control.call(&["INFO", "clients"]).expect("answered").text();
         assert!(eventually(PATIENCE, || clients().contains("\nblocked_clients:0\r")));
         control.call(&["FLUSHALL"]).expect("answered");
@@ -97,12 +98,12 @@ impl Side {
     }
 }
 
-/// Both sides of a script.
+/// A script in progress on both servers.
 pub struct Play {
     node: Side,
     redis: Side,
     waiting: BTreeSet<char>,
-    /// For the message.
+    /// The lines so far, for failure messages.
     lines: Vec<String>,
 }
 
@@ -117,7 +118,7 @@ impl Play {
         self.waiting.contains(&client)
     }
 
-    /// One line: a client sends some commands, and all that are answered get their replies.
+    /// Runs one line: a client sends commands, and all resulting replies are compared.
     pub fn step(&mut self, line: &str) {
         self.lines.push(line.to_owned());
         let (name, commands) = line.split_once(": ").expect("client: command");
@@ -139,7 +140,8 @@ impl Play {
         }
     }
 
-    /// What redis-server answers to whom. It has served all who can be when it answers the next command.
+    /// Returns redis-server's replies by client. Redis serves all unblocked clients before it
+    /// executes the next command.
     fn ask_redis(&mut self, name: char, commands: &[Vec<&str>], is_answered: bool) -> Answers {
         let redis = &mut self.redis;
         redis.send(name, commands);
@@ -166,7 +168,7 @@ impl Play {
         answers
     }
 
-    /// What is left in the keys is the same too.
+    /// Compares the final content of the keys.
     pub fn end(mut self) {
         for command in ["DBSIZE", "LRANGE k1 0 -1", "LRANGE k2 0 -1", "LRANGE k3 0 -1"] {
             self.step(&format!("z: {command}"));

@@ -1,4 +1,5 @@
-//! Losses of power while artifacts are sealed, for a lone node and for three that lose it together.
+//! Power loss while artifacts are being sealed, on a standalone node and on all three nodes of a
+//! cluster at once.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,7 +64,7 @@ fn lose_power(seed: u64, count: usize) {
         for at in 0..count {
             check(&image.at().join(format!("node-{at}")), &[0, 1]).expect("it is sound");
         }
-        // Any majority must do: the third node's disk may be lost with the power.
+        // Any majority must suffice, because the third node's disk may not survive.
         let (mut cluster, first) = (on(image.at(), &plan), rng.below(count as u64) as usize);
         cluster.up_all((0..count / 2 + 1).map(|at| (first + at) % count));
         Sealer::assert_holds(cluster.node(first).address(), least, most);

@@ -1,6 +1,6 @@
-//! The power fails right after one write was acknowledged, by a node that had been killed before, and
-//! had run with whatever `--durability` until then. What it read back from the page cache and built on
-//! must be on the disk by then: the next start opens, and has all of it.
+//! Power loss right after one acknowledged write, on a node that was killed earlier under any
+//! `--durability`. Data that it recovered from the page cache must be on disk before it writes on
+//! top of it, so the next start must find all of it.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use cairn_tests::rng::{Rng, seeds};
 use super::{Disk, check, images};
 
 const DURABILITIES: [&str; 2] = ["everysec", "always"];
-/// What is written in each run but the last: 3 MB.
+/// Keys written in each run but the last: 3 MB.
 const KEYS: usize = 3000;
 
 fn fill(node: &Node, run: usize) {
@@ -22,7 +22,8 @@ fn fill(node: &Node, run: usize) {
     conn.settle(KEYS as u64);
 }
 
-/// Runs that are killed, one write in the last, the disk as the power leaves it, and a start on that.
+/// Kills a node after each run, writes once in the last run, takes a crash image of the disk, and
+/// starts from it.
 fn lone(disk: &Disk, rng: &mut Rng, number: u64) -> Result<(), String> {
     let name = format!("mix-{number}");
     let options = |at: &Path, durability| {
@@ -87,7 +88,7 @@ fn a_power_cut_after_a_kill_loses_nothing_in_any_mix_of_durability() {
     assert!(wrong.is_empty(), "{} of {count} images are wrong: {}", wrong.len(), wrong[0]);
 }
 
-/// The same of three members, whose machines lose their power together.
+/// The same for three members that lose power together.
 // Promise: consistency.md#durability
 #[needs(mount, ext4, xfs)]
 #[test]

@@ -1,5 +1,5 @@
-//! Other people's clients: redis-cli, redis-benchmark and redis-py, with what they wrote checked
-//! after a kill -9.
+//! Third-party clients: redis-cli, redis-benchmark and redis-py. Their writes are verified after a
+//! kill -9.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -128,7 +128,7 @@ fn redis_py_works_in_both_protocols_and_finds_its_words_after_a_kill() {
     }
 }
 
-/// A script of this folder in the environment that has what all of them import.
+/// A script in this folder, and a Python environment with its dependencies.
 struct Script {
     python: PathBuf,
     path: PathBuf,
@@ -143,7 +143,7 @@ impl Script {
         Script { python, path: folder.join(name) }
     }
 
-    /// Runs it to its end, which must be a happy one.
+    /// Runs the script and asserts that it succeeds.
     fn run(&self, node: &Node, words: &[&str]) {
         let port = node.address().port().to_string();
         let mut command = Command::new(&self.python);

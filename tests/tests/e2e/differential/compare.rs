@@ -1,4 +1,4 @@
-//! What may differ: one tolerance for each name in `tests/differences.txt`.
+//! Accepted differences: a tolerance for each name in `tests/differences.txt`.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,16 @@ use cairn_tests::resp::Reply;
 struct Tolerance {
     /// Its name in the file.
     name: &'static str,
-    /// Is it about this command?
+    /// Whether it applies to this command.
     about: fn(&[Vec<u8>]) -> bool,
-    /// Are these two replies (the node's, Redis's) close enough?
+    /// Whether it accepts the node's and Redis's replies, in that order.
     allows: fn(&Reply, &Reply) -> bool,
 }
 
 const TOLERANCES: &[Tolerance] = &[
     Tolerance { name: "key-order", about: |args| is(args, &["KEYS"]), allows: same_set },
-    // The step that iterates compares sets; here only whether an odd cursor is taken at all.
+    // The scan step compares the full sets. This checks only whether an arbitrary cursor is
+    // accepted.
     Tolerance {
         name: "scan-order",
         about: |args| is(args, &["SCAN"]),
@@ -122,15 +123,15 @@ const TOLERANCES: &[Tolerance] = &[
     },
 ];
 
-/// What is accepted besides once SORT has run.
+/// An additional tolerance once SORT has run.
 const SORTED: Tolerance = Tolerance {
     name: "sort-encoding",
     about: |args| is_object(args, "ENCODING"),
     allows: |node, redis| is_text(node, b"listpack") && is_text(redis, b"skiplist"),
 };
 
-/// Is this difference between the replies to a command one of those that are accepted? `sorted`
-/// says that SORT ran before it.
+/// Whether a tolerance covers the difference between the replies. `sorted` is true if SORT ran
+/// earlier.
 pub fn allows(args: &[Vec<u8>], node: &Reply, redis: &Reply, sorted: bool) -> bool {
     let mut accepted = TOLERANCES.iter().chain(sorted.then_some(&SORTED));
     accepted.any(|tolerance| (tolerance.about)(args) && (tolerance.allows)(node, redis))
@@ -173,7 +174,7 @@ fn same_pairs(node: &Reply, redis: &Reply) -> bool {
         && sorted(node) == sorted(redis)
 }
 
-/// As many elements, of the same kinds; what they are is another matter.
+/// Compares element counts and types, ignoring values.
 fn same_shape(node: &Reply, redis: &Reply) -> bool {
     kind(node) == kind(redis)
         && !node.is_error()
@@ -193,7 +194,7 @@ fn same_error_as_text(node: &Reply, redis: &Reply) -> bool {
     node.is_error() && redis.is_error() && node.text() == redis.text()
 }
 
-/// The same but for the text of numbers that are the same doubles.
+/// Compares replies, ignoring the formatting of equal doubles.
 fn same_with_doubles(node: &Reply, redis: &Reply) -> bool {
     match (node, redis) {
         (Reply::List(a, Some(node)), Reply::List(b, Some(redis))) => {
@@ -213,14 +214,14 @@ fn double(reply: &Reply) -> Option<u64> {
     std::str::from_utf8(reply.bytes()?).ok()?.parse().ok().map(f64::to_bits)
 }
 
-/// A score as ZSCAN shows it, by what it means.
+/// Normalizes the formatting of a ZSCAN score.
 pub fn scanned_score(reply: &mut Reply) {
     if let (Some(bits), Reply::Bulk(_, text)) = (double(reply), &mut *reply) {
         *text = Some(f64::from_bits(bits).to_string().into_bytes());
     }
 }
 
-/// Positive numbers that differ by two seconds at most; those above a million are milliseconds.
+/// Whether both are non-negative integers that differ by at most 2000, whatever their unit.
 fn close(node: &Reply, redis: &Reply) -> bool {
     let (Some(node), Some(redis)) = (node.int(), redis.int()) else { return false };
     node >= 0 && redis >= 0 && node.abs_diff(redis) <= 2000

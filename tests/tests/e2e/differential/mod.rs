@@ -1,9 +1,10 @@
-//! The same commands to a node and to redis-server, replies compared byte for byte.
+//! Differential test: sends the same commands to a node and to redis-server, and compares replies
+//! byte for byte.
 //!
-//! A seed makes a stream of commands; [`generate`] says how. What may differ is in
-//! `tests/differences.txt` with its reason, and [`compare`] holds the tolerance of each name there.
-//! A stream that fails is shrunk before it is printed. `CAIRN_SEED=n` repeats one, `CAIRN_SEEDS=n`
-//! runs that many new ones.
+//! [`generate`] derives a command stream from a seed. `tests/differences.txt` lists the accepted
+//! differences with their reasons, and [`compare`] implements a tolerance for each. A failing
+//! stream is shrunk before it is printed. `CAIRN_SEED=n` replays one stream, and `CAIRN_SEEDS=n`
+//! runs `n` new ones.
 
 mod compare;
 
@@ -22,9 +23,9 @@ use cairn_tests::scratch::{Medium, Scratch};
 
 use compare::{allows, scanned_score};
 
-/// Steps of a stream.
+/// Steps per stream.
 const STEPS: usize = 400;
-/// Streams that shrinking may try.
+/// Maximum number of runs while shrinking.
 const SHRINK_TRIES: usize = 400;
 
 /// Both servers.
@@ -33,7 +34,7 @@ struct Pair {
     oracle: Peer,
 }
 
-/// Where a stream went wrong.
+/// A step whose replies differ.
 struct Mismatch {
     step: String,
     node: String,
@@ -45,16 +46,16 @@ struct Run {
     node: Conn,
     redis: Conn,
     pending: Vec<Vec<Vec<u8>>>,
-    /// What waits for EXEC.
+    /// Commands queued for EXEC.
     queued: Vec<Vec<Vec<u8>>>,
     /// SORT has run.
     sorted: bool,
-    /// A pause fell into a transaction, whose short times to live begin only with its EXEC.
+    /// A pause fell inside a transaction, whose short TTLs start only at EXEC.
     owes_pause: bool,
 }
 
 impl Run {
-    /// Empties both servers and connects to them anew.
+    /// Flushes both servers and opens new connections.
     fn start(pair: &Pair, protocol: u8) -> io::Result<Run> {
         let mut node = open(pair.node.address(), protocol)?;
         let mut redis = open(pair.oracle.address(), protocol)?;
@@ -102,13 +103,14 @@ impl Run {
         }
     }
 
-    /// Before a step that must see its replies at once.
+    /// Discards any open transaction, for a step that needs its replies immediately.
     fn leave_transaction(&mut self) -> Result<(), Mismatch> {
         self.pending.push(vec![b"DISCARD".to_vec()]);
         self.settle()
     }
 
-    /// Pops from a set of both; what the two drew differently is exchanged at redis-server.
+    /// Runs SPOP on both servers, then adjusts redis-server's set to match the node's random
+    /// choice.
     fn pop(&mut self, key: &[u8], args: &[Vec<u8>]) -> Result<(), Mismatch> {
         let node = self.node.call(args).expect("the node answers");
         let redis = self.redis.call(args).expect("redis-server answers");
@@ -127,7 +129,7 @@ impl Run {
         Ok(())
     }
 
-    /// Sends the pipeline that has gathered, to both, and compares.
+    /// Sends the pending pipeline to both servers and compares the replies.
     fn settle(&mut self) -> Result<(), Mismatch> {
         let requests = std::mem::take(&mut self.pending);
         let node = self.node.call_all(&requests);
@@ -149,8 +151,8 @@ impl Run {
         Ok(())
     }
 
-    /// Whether the replies to a command are the same, or differ as they may. Those in EXEC's reply
-    /// are judged by the commands that were queued.
+    /// Whether the replies are equal within the tolerances. Each element of an EXEC reply uses the
+    /// tolerances of its queued command.
     fn is_same(&mut self, args: &[Vec<u8>], node: &Reply, redis: &Reply) -> bool {
         match args[0].to_ascii_uppercase().as_slice() {
             _ if redis.text() == "QUEUED" => self.queued.push(args.to_vec()),
@@ -172,7 +174,7 @@ impl Run {
         node == redis || self.allows(args, node, redis) || self.is_same_in_script(args, node, redis)
     }
 
-    /// The same for the replies that a script returns: each is judged by its command.
+    /// Compares the replies that a script returns, each with the tolerances of its command.
     fn is_same_in_script(&self, args: &[Vec<u8>], node: &Reply, redis: &Reply) -> bool {
         let commands = generate::scripts::wrapped(args);
         let (node, redis) = match generate::scripts::is_one(args) {
@@ -193,7 +195,8 @@ impl Run {
     }
 }
 
-/// Redis's SORT takes for its own what an earlier command left in `errno`; this one clears it.
+/// Returns a command that clears Redis's `errno`. SORT would mistake a stale value for its own
+/// error.
 fn forget_errno() -> Vec<Vec<u8>> {
     ["INCRBYFLOAT", "nosuch", "x"].map(|word| word.as_bytes().to_vec()).to_vec()
 }
@@ -217,10 +220,10 @@ fn show_all(requests: &[Vec<Vec<u8>>]) -> String {
     requests.iter().map(|args| generate::show(args)).collect::<Vec<_>>().join("; ")
 }
 
-/// What an iteration found, or the error that it began with.
+/// The elements of a full scan, or its error.
 type Found = Result<BTreeSet<Vec<Reply>>, String>;
 
-/// A whole iteration. What HSCAN and ZSCAN find are pairs.
+/// Runs a full scan. HSCAN and ZSCAN yield pairs.
 fn scan(conn: &mut Conn, command: &[Vec<u8>], options: &[Vec<u8>]) -> Found {
     let width = if matches!(command[0].first(), Some(b'H' | b'Z')) { 2 } else { 1 };
     let mut all = BTreeSet::new();
@@ -263,7 +266,7 @@ fn run(pair: &Pair, protocol: u8, seed: u64, steps: &[Step]) -> Result<(), Misma
     run.settle()
 }
 
-/// Takes steps out for as long as the rest still fails.
+/// Removes steps for as long as the stream still fails.
 fn shrink(pair: &Pair, protocol: u8, seed: u64, mut steps: Vec<Step>) -> Vec<Step> {
     let mut tries = 0;
     let mut size = steps.len() / 2;
@@ -300,7 +303,7 @@ fn judge(pair: &Pair, protocol: u8, seed: u64) {
     );
 }
 
-/// Streams of commands, transactions among them, with redis-server as the judge.
+/// Random command streams, including transactions, with redis-server as the oracle.
 // Promise: consistency.md#reads
 #[needs(redis)]
 #[test]

@@ -1,5 +1,5 @@
-//! What a live import comes through while it follows its source: connections that are closed for being idle,
-//! transactions and scripts without an end, old servers, databases that the target lacks.
+//! Edge cases for a live import that follows its source: idle disconnects, very large transactions
+//! and scripts, old servers, and databases that the target lacks.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -9,7 +9,7 @@ use cairn_tests::process;
 
 use super::*;
 
-/// Waits until a node has this under a name.
+/// Waits until `key` has `value` on the node.
 fn await_value(node: &Node, key: &str, value: &str) {
     let mut conn = node.connect();
     let has = || conn.call(&["GET", key]).is_ok_and(|reply| reply.text() == value);
@@ -29,7 +29,7 @@ fn a_move_outlives_hours_without_a_write() {
         ask(&mut scene.redis.connect(), &["SELECT", "3"]);
         ask(&mut scene.redis.connect(), &["SET", &key, "y"]);
         await_value(&scene.node, &key, "y");
-        // As the target does with `timeout`, and a load balancer by itself.
+        // Simulates the idle timeout of the target or of a load balancer.
         ask(&mut scene.node.connect(), &["CLIENT", "KILL", "TYPE", "normal"]);
         std::thread::sleep(Duration::from_millis(round * 700));
     }
@@ -38,7 +38,7 @@ fn a_move_outlives_hours_without_a_write() {
     assert!(is_well && said.contains("0 bytes behind after 3 writes"), "{said}");
 }
 
-/// Longer than a record of the target's log, in every way that a source knows.
+/// A transaction, a script and single commands that each exceed a log record of the target.
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -68,7 +68,8 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
     assert_eq!(assert_same(scene.redis.address(), scene.node.address()), 100_003);
 }
 
-/// A source that executes a script says nothing of how far it is, and what the script writes comes last.
+/// A source that is running a script does not report its offset, and replicates the script's writes
+/// only at the end.
 #[needs(redis)]
 #[test]
 #[ignore = "slow"]
@@ -138,12 +139,13 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     assert!(matches!(left, Some(1..=1000)), "{left:?}");
 }
 
-/// What Redis 4 sends a replica: scripts in the file, and then their digests alone.
+/// An RDB file as Redis 4 sends it to a replica. It contains scripts, which later commands
+/// reference only by digest.
 const OLD_FILE: &[u8] =
     b"REDIS0008\xfa\x03lua\x2aredis.call('SET',KEYS[1],ARGV[1]) return 1\xfe\0\0\x01a\x01b\
     \xff\0\0\0\0\0\0\0\0";
 
-/// Answers a replica as Redis 4 does, and others as far as they ask.
+/// Mocks a Redis 4 master.
 fn play_old_server(mut peer: TcpStream, writes: &[u8]) {
     let mut request = [0; 4096];
     while let Ok(len @ 1..) = peer.read(&mut request) {
@@ -166,7 +168,8 @@ fn play_old_server(mut peer: TcpStream, writes: &[u8]) {
     }
 }
 
-/// Imports from a server that sends its replica these writes; whether that ended well, and what was said.
+/// Imports from a mock master that replicates `requests`. Returns whether the import succeeded, and
+/// its output.
 fn follow_played(node: &Node, requests: &[&[&str]]) -> (bool, String) {
     let mut writes = Vec::new();
     requests.iter().for_each(|words| cairn_tests::resp::push_request(&mut writes, words));

@@ -11,7 +11,7 @@ use crate::shards::{check, said};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What Redis loads from a copy of the file.
+/// Returns the contents that Redis loads from a copy of the file.
 fn loaded_by_redis(file: &Path) -> Contents {
     let scratch = Scratch::new(Medium::Memory);
     fs::copy(file, scratch.path().join("dump.rdb")).expect("the file is there");
@@ -38,7 +38,7 @@ fn save_and_bgsave_write_an_rdb_file_where_redis_had_its_files() {
     assert!(assert_equal(contents(node.address()), loaded_by_redis(&dump)) > 10);
     assert_eq!(ask(&mut conn, &["CONFIG", "GET", "dbfilename"]).items()[1].text(), "dump.rdb");
 
-    // The file has what was written before BGSAVE, and nothing of what follows its reply.
+    // The file has all writes before BGSAVE, and none after its reply.
     check(&mut conn, &[("SET last 1", "OK")]);
     let before = contents(node.address());
     check(&mut conn, &[("BGSAVE", "Background saving started"), ("FLUSHALL", "OK")]);
@@ -101,7 +101,7 @@ fn data_that_the_file_cannot_hold_fail_the_save_and_the_stop() {
 fn save_points_keep_the_file_up_to_date() {
     let scratch = with_aof(&["SET old 1"]);
     let node = NodeOptions::new(scratch.path()).set("save", "1 1").start();
-    // What was loaded counts as changed.
+    // Loaded data counts as changed.
     await_saves(&node, 1);
     check(&mut node.connect(), &[("SET new 1", "OK")]);
     assert!(eventually(PATIENCE, || node.number("rdb_changes_since_last_save") == 0));
@@ -123,7 +123,7 @@ fn redis_takes_over_after_a_stop_and_the_stale_pool_is_refused() {
         check(&mut redis(dir, &flags).connect(), &[("INCR n", "1"), ("SAVE", "OK")]);
         let node = NodeOptions::new(dir).set("appendonly", appendonly).start();
         check(&mut node.connect(), &[("INCR n", "2")]);
-        // What the first stop leaves for Redis would be stale after the next write.
+        // The AOF that the first stop leaves for Redis would be stale after the next write.
         let node = node.stop().0.start();
         assert!(!dir.join("appendonly.aof").exists());
         check(&mut node.connect(), &[("INCR n", "3")]);
@@ -179,7 +179,7 @@ fn a_backup_that_is_put_beside_a_pool_is_not_ignored() {
     fs::copy(other.path().join("dump.rdb"), &dump).expect("copied");
     assert!(options.try_start().expect_err("which one?").text.contains("a backup was put here"));
     check(&mut options.set("load-redis-files", "no").start().connect(), &[("DBSIZE", "0")]);
-    // The file has the TTLs of hash fields, in the version of the format that knows them.
+    // The file uses the RDB version that supports hash field TTLs.
     assert!(fs::read(&dump).expect("there").starts_with(b"REDIS0012"));
     check_redis_8(NodeOptions::new(other.path()).start().address());
 }

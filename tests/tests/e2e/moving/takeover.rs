@@ -43,7 +43,7 @@ pub(super) fn recorded(version: &str) -> Scratch {
     copy_of(Path::new(&from), "-r")
 }
 
-/// What `cp` with this flag makes of a directory.
+/// Copies a directory with `cp` and the given flag.
 pub(super) fn copy_of(dir: &Path, flag: &str) -> Scratch {
     let scratch = Scratch::new(Medium::Memory);
     let status = Command::new("cp").arg(flag).arg(dir.join(".")).arg(scratch.path()).status();
@@ -291,7 +291,7 @@ fn a_load_that_is_killed_or_stopped_begins_again() {
     let scratch = Scratch::new(Medium::Memory);
     let (dir, aof) = (scratch.path(), scratch.path().join("appendonly.aof"));
     let staging = dir.join("redis-load.tmp");
-    // Lua takes its time, so the signal comes in the middle.
+    // Slow scripts ensure that the signal arrives during the load.
     let slow = "EVAL for\ti=1,3e6\tdo\tend 0";
     let lines = [vec!["INCR n"], vec![slow; 300]].concat();
     fs::write(&aof, commands(&lines)).expect("written");
@@ -361,7 +361,7 @@ fn a_member_and_a_node_with_a_pool_load_nothing_and_overwrite_nothing() {
     let node = options.start().stop().0.start();
     assert!(node.comes_to_log("dump.rdb is not loaded"));
     assert_eq!(fs::read(&dump).expect("left alone"), b"of Redis");
-    // A backup job must not go on copying it.
+    // A backup job must not keep copying the stale file.
     check(&mut node.connect(), &[("DBSIZE", "0"), ("SAVE", "OK")]);
     assert!(fs::read(&dump).expect("saved").starts_with(b"REDIS"));
     assert_eq!(
@@ -384,7 +384,7 @@ fn import_gives_a_sharded_target_with_keys_the_result_of_an_aof() {
     assert!(said.contains("whole: "), "{said}");
     cairn(&["import", text(&aof_dir), "--to", &to]).expect("imported");
     assert_same(redis.address(), node.address());
-    // Applied to the target, its commands would double the lists.
+    // Replaying the AOF's commands on the target would duplicate list elements.
     let manifest = aof_dir.join("appendonly.aof.manifest");
     cairn(&["import", text(&manifest), "--to", &to, "--replace"]).expect("imported");
     assert_same(redis.address(), node.address());

@@ -1,4 +1,4 @@
-//! Artifacts through the Rust library.
+//! Artifacts through the Rust client.
 
 use std::io::Read;
 

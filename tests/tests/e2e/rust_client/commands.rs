@@ -1,4 +1,4 @@
-//! Typed methods of the Rust library that its tests beside Debian's redis-server leave out.
+//! Typed methods of the Rust client that its tests against Debian's redis-server do not cover.
 
 use cairn_client::commands::bitmaps::{BitField, BitFieldOp, BitRange, BitUnit, Overflow};
 use cairn_client::commands::streams::{Consumer, Deletion, Keep, References};

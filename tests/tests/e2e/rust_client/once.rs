@@ -1,4 +1,4 @@
-//! The Rust library loses requests and replies, and each write still counts once.
+//! The Rust client applies each write exactly once, despite lost requests and replies.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ enum Fault {
     LoseRequest,
     /// The connection ends before the next reply that holds this text.
     LoseReply(&'static str),
-    /// The next handshake tells a time that begins with this digit.
+    /// The next handshake reports a time that starts with this digit.
     Time(u8),
 }
 
-/// Stands before a node, and commits one fault at a time.
+/// A proxy in front of a node that injects one fault at a time.
 #[derive(Clone)]
 struct Proxy {
     address: SocketAddr,

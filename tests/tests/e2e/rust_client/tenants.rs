@@ -1,4 +1,4 @@
-//! The methods about tenants, and the library in a tenant's hands.
+//! The Rust client's tenant management methods, and its use by a tenant.
 
 use std::time::Duration;
 
@@ -74,7 +74,8 @@ async fn a_tenant_has_routes_branches_artifacts_a_cache_and_failover() -> Result
     let mut cluster = cluster.started();
     let operator = Client::connect(format!("redis://{}", hosts(&cluster, 0))).await?;
     let limits = TenantLimits { time_limit: Some(Duration::ZERO), ..Default::default() };
-    // A new cluster may still be agreeing on its engine, and an attempt may be in doubt.
+    // A new cluster may still be negotiating its engine version, and an attempt's outcome may be
+    // unknown.
     until(async || {
         let made = operator.tenant_create("acme", limits).await;
         Ok(made.err().is_none_or(|error| error.code() == Some("TENANTEXISTS")))

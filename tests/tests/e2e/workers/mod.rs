@@ -1,8 +1,9 @@
-//! Workers of other people's libraries, each a program of this folder: of its tasks none is lost, on a
-//! lone node and while the leader of three is killed.
+//! Workers built on third-party libraries, one program each in this folder. No task may be lost, on
+//! a standalone node or when the leader of three nodes is killed.
 //!
-//! Usually each program does few tasks, and its leader is killed. `CAIRN_WORKERS_ROUNDS` is for longer runs.
-//! `CAIRN_WORKERS_ON=redis` has redis-server judge the programs: what fails there is theirs.
+//! By default each program runs a few tasks while its leader is killed. `CAIRN_WORKERS_ROUNDS`
+//! enables longer runs. `CAIRN_WORKERS_ON=redis` runs the programs against redis-server, to
+//! identify failures that are not Cairn's.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
@@ -84,8 +85,8 @@ fn limits_are_kept() {
     work("limits_windows.py");
 }
 
-/// Runs a program in trouble. With `CAIRN_WORKERS_ROUNDS` it runs undisturbed first, and both as many times as that
-/// says, each time with `CAIRN_WORKERS_TASKS` tasks.
+/// Runs a program with a leader kill. With `CAIRN_WORKERS_ROUNDS`, each round runs it first without
+/// faults and then with the kill, using `CAIRN_WORKERS_TASKS` tasks.
 fn work(name: &str) {
     let program = Program::find(name);
     let on_redis = std::env::var("CAIRN_WORKERS_ON").is_ok_and(|server| server == "redis");
@@ -108,8 +109,8 @@ fn on_a_node(program: &Program) {
     program.run(node.address(), "calm", || {});
 }
 
-/// The leader is killed half way. The program is connected to the leader, whose end breaks its
-/// connections, and in every other round to a follower, which has to find the next leader for it.
+/// Kills the leader halfway. In even rounds the program is connected to the leader and loses its
+/// connections. In odd rounds it is connected to a follower, which must find the new leader.
 fn on_a_cluster(program: &Program, round: usize) {
     let scratch = Scratch::new(Medium::Memory);
     let mut cluster = Cluster::start(scratch.path());
@@ -122,7 +123,7 @@ fn on_a_cluster(program: &Program, round: usize) {
     cluster.assert_equal();
 }
 
-/// It is killed half way too, and started again with all that it had acknowledged.
+/// Kills redis-server halfway too, and restarts it with all acknowledged writes.
 fn on_redis_server(program: &Program) {
     let redis = tools::program("redis-server");
     let scratch = Scratch::new(Medium::Memory);
@@ -143,7 +144,7 @@ fn on_redis_server(program: &Program) {
     });
 }
 
-/// A program of this folder, and the Python that has what it imports.
+/// A program in this folder, and a Python environment with its dependencies.
 struct Program {
     python: PathBuf,
     path: PathBuf,
@@ -159,19 +160,19 @@ impl Program {
         Program { python, path: tests.join("workers").join(name) }
     }
 
-    /// Runs it to its end, which must be a happy one, and `trouble` as soon as it is half way.
+    /// Runs the program, calls `trouble` halfway, and asserts that the program succeeds.
     fn run(&self, server: SocketAddr, mood: &str, trouble: impl FnOnce()) {
         let tasks = setting("CAIRN_WORKERS_TASKS").unwrap_or(60).to_string();
         let mut command = Command::new(&self.python);
         command.args(["-B".as_ref(), self.path.as_os_str()]);
         command.args([&server.to_string(), &tasks, mood]);
-        // The workers that it starts are of its group, and end with it.
+        // Its workers share its process group and are killed with it.
         command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut running = Running(command.spawn().expect("Python runs"));
         let mut errors = running.0.stderr.take().expect("stderr is piped");
         let collector = std::thread::spawn(move || {
             let mut text = Vec::new();
-            // What a worker says after the end of all of them is of no interest.
+            // A read error only truncates the diagnostics.
             let _ = errors.read_to_end(&mut text);
             String::from_utf8_lossy(&text).into_owned()
         });
@@ -188,12 +189,12 @@ impl Program {
     }
 }
 
-/// A program and all that it started.
+/// Kills a program's process group on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Mostly there is nobody left.
+        // Usually all processes have already exited.
         let kill = format!("kill -KILL -{} 2>/dev/null", self.0.id());
         let _ = Command::new("sh").args(["-c", &kill]).status();
         let _ = self.0.wait();
