@@ -137,10 +137,10 @@ impl Node {
         let dealer = Dealer::new(Arc::clone(&self.shared), self.shared.metrics.shard());
         let accept = Box::new(move |stream, address| dealer.take(stream, address));
         let http = http::start(std::mem::take(&mut self.http_listeners), &self.shared, accept);
-        let http = http.map_err(|error| format!("cannot start the thread for HTTP: {error}"))?;
+        let http = http.map_err(|error| format!("cannot start the HTTP thread: {error}"))?;
         let sentinel = sentinel::start(std::mem::take(&mut self.sentinel_listeners), &self.shared);
         let sentinel =
-            sentinel.map_err(|error| format!("cannot start the thread for Sentinel: {error}"))?;
+            sentinel.map_err(|error| format!("cannot start the Sentinel thread: {error}"))?;
         let accepting =
             self.start_accepting().map_err(|error| format!("cannot listen: {error}"))?;
         let why = runtime.block_on(self.serve(signals));
@@ -262,11 +262,11 @@ impl Node {
         if let Why::Failed(reason) = why {
             return Err(reason);
         }
-        committed.map_err(|error| format!("the last commit failed: {error}"))?;
+        committed.map_err(|error| format!("the final checkpoint failed: {error}"))?;
         closed.map_err(|error| format!("the log could not be closed: {error}"))?;
         let ended = self.kept.map_or(Ok(()), |kept| kept.end(log));
         ended.map_err(|error| {
-            format!("that this node stopped in order could not be kept: {error}")
+            format!("cannot record the clean shutdown: {error}")
         })?;
         saved
     }
@@ -301,7 +301,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
     cairn_store::reuse_long_buffers();
     for name in unknown_variables(std::env::vars_os()) {
         tracing::warn!(
-            "{name} in the environment is no option and changes nothing: see cairn --help"
+            "{name} in the environment is not an option and is ignored: see cairn --help"
         );
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
@@ -310,7 +310,7 @@ pub fn serve(settings: Settings, started: Instant, load: Loader) -> Result<(), S
     }
     for (reason, names) in &settings.needless {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        tracing::warn!("without effect, since {reason}: {}", names.join(", "));
+        tracing::warn!("ignored, because {reason}: {}", names.join(", "));
     }
     let node = match Node::start(settings, started, log, load) {
         Ok(node) => node,

@@ -235,7 +235,7 @@ async def test_text_stays_text_and_bad_input_is_explained(own: str) -> None:
         for why, tool, arguments in [
             ("more than once", "edit_file", {"path": "f", "old_text": "aa", "new_text": ""}),
             ("not in the file", "edit_file", {"path": "f", "old_text": "b", "new_text": ""}),
-            ("divide it", "edit_file", {"path": "f", "new_text": "x" * (256 << 10)}),
+            ("split it", "edit_file", {"path": "f", "new_text": "x" * (256 << 10)}),
             ("a path is", "read_file", {"path": "../f"}),
             ("a branch's name", "recall", {"branch": "other/b"}),
             ("unknown field", "remember", {"text": "x", "brnach": "b"}),

@@ -107,7 +107,7 @@ pub fn crc32_of(file: &File) -> io::Result<u32> {
 }
 
 fn other_bytes() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "it has other bytes than were sealed")
+    io::Error::new(ErrorKind::InvalidData, "its content has changed since it was sealed")
 }
 
 /// Whether the error indicates a corrupt file, so that another copy may help.

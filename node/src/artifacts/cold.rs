@@ -24,8 +24,8 @@ pub(super) fn noted(dir: &Path) -> Result<Vec<PathBuf>, String> {
         Ok(note) => Ok(note.lines().map(PathBuf::from).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(format!(
-            "cannot read {}: {error}; make it readable, or write the node's directories below --artifacts-cold into \
-             it, one a line",
+            "cannot read {}: {error}; make it readable, or write the node's directories below \
+             --artifacts-cold into it, one per line",
             dir.join(NOTE).display()
         )),
     }
@@ -84,7 +84,7 @@ fn claim_one(path: &Path, own: &Path) -> Result<(PathBuf, File), String> {
     };
     for other in others.filter(is_left) {
         tracing::warn!(
-            "{} belongs to no running node: remove it if its node is gone for good",
+            "{} belongs to no running node: remove it if its node is permanently lost",
             other.display()
         );
     }

@@ -82,19 +82,19 @@ impl Draft {
             found.map_err(|error| refuse(&format!("cannot be opened by the node ({error})")))?;
         let own_dirs = shelf.tiers[1..].iter().map(PathBuf::as_path).chain(shelf.tiers[0].parent());
         match () {
-            () if !from.is_absolute() => return Err(refuse("is no absolute path")),
-            () if !before.is_file() => return Err(refuse("is no plain file")),
+            () if !from.is_absolute() => return Err(refuse("is not an absolute path")),
+            () if !before.is_file() => return Err(refuse("is not a plain file")),
             () if before.uid() != rustix::process::geteuid().as_raw() => {
                 return Err(refuse(
-                    "belongs to another user than the node, who could change it later",
+                    "is owned by a user other than the node's, who could change it later",
                 ));
             }
-            () if before.nlink() != 1 => return Err(refuse("has another name, too")),
+            () if before.nlink() != 1 => return Err(refuse("has another hard link")),
             () if own_dirs
                 .flat_map(fs::canonicalize)
                 .any(|dir| path.starts_with(&dir) && !path.starts_with(dir.join(INCOMING))) =>
             {
-                return Err(refuse("lies in one of the node's own directories"));
+                return Err(refuse("is in one of the node's own directories"));
             }
             () => {}
         }
@@ -149,7 +149,7 @@ impl Draft {
     pub fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         if offset.saturating_add(bytes.len() as u64) > self.len_bytes {
             return Err(format!(
-                "ERR these bytes would end behind the draft, which has {}",
+                "ERR the write would extend past the end of the draft, whose length is {}",
                 self.len_bytes
             ));
         }
@@ -201,7 +201,7 @@ impl Draft {
             return Ok(());
         }
         Err(format!(
-            "ERR the file had {} bytes, and has {len_bytes} now: its length must stay",
+            "ERR the file had {} bytes, and has {len_bytes} now: its length must not change",
             self.len_bytes
         ))
     }
@@ -264,7 +264,7 @@ fn failed(path: &Path, error: &io::Error) -> String {
     let dir = path.parent().unwrap_or(path).display();
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::OutOfMemory => {
-            format!("OOM {dir} has no room for the artifact ({error}): free space there")
+            format!("OOM {dir} has no space for the artifact ({error}): free space there")
         }
         _ => format!("ERR the artifact cannot be written in {dir}: {error}"),
     }

@@ -43,7 +43,7 @@ impl Artifacts {
             if self.shelf.hold(artifact.id) {
                 return Ok(());
             }
-            let runtime = self.runtime.get().ok_or("ERR this node does not serve yet")?;
+            let runtime = self.runtime.get().ok_or("ERR this node is not serving yet")?;
             let begin = || {
                 let this = Arc::clone(self);
                 let task = runtime.spawn(async move {
@@ -52,7 +52,7 @@ impl Artifacts {
                     fetched
                 });
                 let done =
-                    task.map(|done| done.unwrap_or_else(|_| Err("ERR this node stops".to_owned())));
+                    task.map(|done| done.unwrap_or_else(|_| Err("ERR this node is shutting down".to_owned())));
                 Fetch { artifact, done: done.boxed().shared() }
             };
             fetches.entry(artifact.id).or_insert_with(begin).done.clone()
@@ -130,7 +130,7 @@ impl Artifacts {
         match self.ask(node, Question::ReadChecked(*artifact, offset)).await? {
             Answer::Piece(piece) if piece.len() as u64 == due_bytes => Ok(piece),
             Answer::Failed(why) => Err(format!("node {node}: {why}")),
-            _ => Err(format!("the file at node {node} has another length")),
+            _ => Err(format!("the file at node {node} has the wrong length")),
         }
     }
 
@@ -211,7 +211,8 @@ impl Artifacts {
     /// # Errors
     /// The reply for the client.
     pub async fn replicate(&self, artifact: Artifact, way: &Way) -> Result<(), String> {
-        const UNLED: &str = "NOREPLICAS no leader names the nodes that must take the artifact: see which nodes are down";
+        const UNLED: &str = "NOREPLICAS no leader is available to say which nodes must store the artifact: \
+               check which nodes are down";
         let mut asked = way.voters().await.ok_or(UNLED)?;
         loop {
             let outcome = self.give_to_majority(artifact, &asked).await;
@@ -238,7 +239,7 @@ impl Artifacts {
             }
         }
         Err(format!(
-            "NOREPLICAS {held} of {} nodes have taken the artifact, which is no majority: {}",
+            "NOREPLICAS {held} of {} nodes have stored the artifact, which is not a majority: {}",
             nodes.len(),
             refusals.join("; ")
         ))

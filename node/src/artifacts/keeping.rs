@@ -90,7 +90,7 @@ impl Artifacts {
             }
             let failure = self.tidy_once().await.err();
             if let Some(why) = failure.as_ref().filter(|_| failure != last_failure) {
-                tracing::warn!("no artifacts are removed: {}", reason(why));
+                tracing::warn!("artifact garbage collection skipped: {}", reason(why));
             }
             last_failure = failure;
         }

@@ -137,7 +137,7 @@ pub async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|_| Err("ERR the node stops, or has failed inside: see its log".to_owned()))
+    done.unwrap_or_else(|_| Err("ERR the node is shutting down or had an internal error: see its log".to_owned()))
 }
 
 /// Strips the code from an error reply, for embedding in another message.

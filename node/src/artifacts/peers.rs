@@ -27,7 +27,7 @@ impl Artifacts {
     /// Sends a request to a peer. A build without artifact support needs none, and fails all other
     /// requests.
     pub(super) async fn ask(&self, to: NodeId, question: Question) -> Result<Answer, String> {
-        let peers = self.peers.as_ref().ok_or("this node is alone")?;
+        let peers = self.peers.as_ref().ok_or("this node is standalone")?;
         let deadline = match question {
             Question::Needs { .. } => 2 * PROVEN_WITHIN,
             _ => ANSWERED_WITHIN,
@@ -46,10 +46,10 @@ impl Artifacts {
                 if flags & ARTIFACTS != 0 =>
             {
                 Answer::decode(count, payload)
-                    .ok_or_else(|| format!("node {to} answers what makes no sense"))?
+                    .ok_or_else(|| format!("node {to} sent an invalid reply"))?
             }
             _ if matches!(question, Question::Needs { .. }) => Answer::Needs(Needs::default()),
-            _ => Answer::Failed("it has yet to be upgraded".to_owned()),
+            _ => Answer::Failed("it has not been upgraded yet".to_owned()),
         };
         Ok(answer)
     }
@@ -137,8 +137,8 @@ impl Artifacts {
             };
             if is_there {
                 return Err(format!(
-                    "node {node} has artifacts that other nodes still fetch: try again when INFO says \
-                     artifacts_missing:0 on all nodes"
+                    "node {node} has artifacts that other nodes are still fetching: try again \
+                     when INFO says artifacts_missing:0 on all nodes"
                 ));
             }
         }

@@ -256,8 +256,8 @@ impl Shelf {
         let aside = path.with_extension(DAMAGED);
         let path = if fs::rename(&path, &aside).is_ok() { aside } else { path };
         tracing::error!(
-            "{} is damaged, and is served no more: {why}. A member of a cluster fetches the artifact anew; on a lone \
-             node put it again, and remove this file",
+            "{} is damaged and is no longer served: {why}. A cluster member fetches the artifact \
+             again; on a standalone node put it again, and remove this file",
             path.display()
         );
     }

@@ -43,7 +43,7 @@ impl Shelf {
         self.remove_abandoned();
         if self.index.lock().files.len() >= FILES_MAX {
             return Err(format!(
-                "OOM this node has {FILES_MAX} artifacts, the most that it can: delete some"
+                "OOM this node has {FILES_MAX} artifacts, the maximum: delete some"
             ));
         }
         make_tier(&self.tiers[0])
@@ -118,19 +118,19 @@ impl Shelf {
     fn no_room(&self, len_bytes: u64, is_there: bool) -> String {
         let why = match self.bounds.hot_limit_bytes {
             Some(limit) if is_there || self.over_limit_bytes(len_bytes) > 0 => format!(
-                "they may take {} here (--artifacts-size), and take {}",
+                "the limit on this node is {} (--artifacts-size), and artifacts use {}",
                 human_bytes(limit),
                 human_bytes(self.taken_bytes(0))
             ),
             _ => format!(
-                "{} has {} to spare beside the room of the pool (--memory)",
+                "{} has {} to spare beyond the space reserved for the pool (--memory)",
                 self.tiers[0].display(),
                 human_bytes(self.spare_bytes(0))
             ),
         };
         format!(
-            "OOM no room for an artifact of {}: {why}. Delete some, which frees their room within seconds, or give the \
-             node more room or a further tier (--artifacts-cold)",
+            "OOM no space for an artifact of {}: {why}. Delete some, which frees their space \
+             within seconds, or give the node more capacity or another tier (--artifacts-cold)",
             human_bytes(len_bytes)
         )
     }

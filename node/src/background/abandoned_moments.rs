@@ -29,7 +29,7 @@ pub async fn drop_moments(way: &mut ShardClient<'_>) {
     there.retain(|snapshot| is_abandoned(snapshot, now_ms));
     for snapshot in there {
         tracing::warn!(
-            "dropping what a backup that did not begin has left in shard {}",
+            "cleaning up after a backup that never started in shard {}",
             way.replica().shard()
         );
         let argv = [&b"CAIRN.SNAPSHOT"[..], b"DROP", &snapshot.name];

@@ -63,7 +63,7 @@ pub async fn drop_abandoned(way: &mut ShardClient<'_>, abandoned: &mut Abandoned
     if old.is_empty() {
         return;
     }
-    tracing::warn!("dropping {} long arguments whose commands did not come", old.len());
+    tracing::warn!("dropping {} large staged arguments whose commands never arrived", old.len());
     let spec = CommandId::InternalDropStages.spec();
     way.batch().push_encoded(spec, |out| encode_drop_stages(out, &old));
     way.run().await;

@@ -54,7 +54,7 @@ impl Reclaimer {
         if let Some(damage) = expired.damage.as_ref().filter(|_| !self.has_told) {
             self.has_told = true;
             tracing::error!(
-                "an expired key cannot be read and stays, the others are reclaimed: {damage}"
+                "skipping an unreadable expired key; the others are reclaimed: {damage}"
             );
         }
         expired

@@ -127,7 +127,7 @@ impl Mover {
                 Err(why) => {
                     if why != last_error {
                         let shard = self.replica().shard();
-                        tracing::warn!("keys of shard {shard} wait to be moved: {why}");
+                        tracing::warn!("key migration from shard {shard} is delayed: {why}");
                         last_error = why;
                     }
                     AGAIN
@@ -174,7 +174,7 @@ impl Mover {
             return Ok(false);
         };
         if !self.replica().read().store().snapshots().is_ok_and(|all| all.is_empty()) {
-            return Err("there are snapshots, which hold them where they are: drop them".to_owned());
+            return Err("snapshots block the migration: drop them".to_owned());
         }
         let arrival = self.arrival(&self.way(to)?, run).await?;
         if arrival == Arrival::Early {
@@ -253,7 +253,7 @@ impl Mover {
             let before = before.filter(|_| told.is_none_or(|told| told == self.definitions()));
             self.bring(run, to, before.map(|before| (attempt, before, term))).await?;
             let gap = self.executor().now() - start;
-            tracing::debug!("{run} went to shard {to}; nobody had it for {gap:?}");
+            tracing::debug!("{run} migrated to shard {to}; unavailable for {gap:?}");
             return Ok(());
         }
         // The target already owns the run; this shard's state was stale.
@@ -280,7 +280,7 @@ impl Mover {
                 // Other nodes have led since, so this replica may lack writes they acknowledged, or
                 // have a different pool. The current leader finds the released run and transfers
                 // all of it.
-                return Err("another node has led meanwhile".to_owned());
+                return Err("the leader changed in the meantime".to_owned());
             }
             return self.arrive(&way, run, attempt, Some(&before)).await;
         }
@@ -310,7 +310,7 @@ impl Mover {
         let units = Arc::clone(self.replica().read().units());
         let is_given = run.units().all(|unit| units.of(unit) == Holding::Given(way.shard()));
         if !is_given || !self.replica().leads() || !self.replica().is_in_term() {
-            return Err("another node leads by now".to_owned());
+            return Err("this node is no longer the leader".to_owned());
         }
         // The run can no longer change here.
         let last = Arc::new(self.replica().pin(&self.stats));
@@ -408,7 +408,7 @@ impl Mover {
         let body_bytes = BODY_BYTES / self.weight() as usize;
         let cut = move || {
             let put =
-                &mut |body| send.blocking_send(body).map_err(|_| "it was given up".to_owned());
+                &mut |body| send.blocking_send(body).map_err(|_| "it was aborted".to_owned());
             let mut cutter =
                 Cutter { body: Body::begin(attempt, run), body_bytes, attempt, run, put };
             read(&mut cutter)?;

@@ -141,6 +141,6 @@ impl Keeper {
 
 fn tell_unkept(kept: std::io::Result<()>) {
     if let Err(error) = kept {
-        tracing::debug!("the record of use is not kept for the next start: {error}");
+        tracing::debug!("cannot save access metadata for the next start: {error}");
     }
 }

@@ -36,9 +36,9 @@ fn news(members: &[GroupMember], told: &mut BTreeSet<NodeId>) -> Vec<String> {
     let line = |voter: &GroupMember| {
         let GroupMember { node, address, .. } = voter;
         format!(
-            "node {node} ({address}) has not answered for {} minutes and counts as a voter all the same: \
-             {} of {count} must be there, and {there} are. If it is gone for good, or was never meant to \
-             join, take it out: CAIRN.RAFT REMOVE {node}",
+            "node {node} ({address}) has not answered for {} minutes but is still a voter: {} of \
+             {count} must be up, and {there} are. If it is permanently lost, or was never meant \
+             to join, remove it: CAIRN.RAFT REMOVE {node}",
             voter.missing_ms.unwrap_or_default() / 60_000,
             count / 2 + 1
         )

@@ -45,9 +45,9 @@ const DIALLED: u32 = 5;
 const HEARD_ITSELF_MAX: usize = 64;
 
 /// Error for a node that rejoins under its old id without its data.
-const LOST: &str = "a member of the cluster has the id of this node's certificate, and what it had is \
-                    not in --dir: restore that, or have a certificate with another id issued; without \
-                    certificates of your own start it with an empty --dir";
+const LOST: &str = "a cluster member already has the ID in this node's certificate, and its data \
+                    is not in --dir: restore the data, or issue a certificate with another ID; if \
+                    you do not use your own certificates, start with an empty --dir";
 
 /// This node's bootstrap settings.
 #[derive(Clone, Debug)]
@@ -342,8 +342,8 @@ impl Birth {
             return self.hear_of_cluster(node, other.cluster);
         }
         if other.expect == 0 && self.plan.expect > 0 {
-            let why = "the node there was started without --expect, so no cluster is born with it: \
-                       give it the same as this one";
+            let why = "that node was started without --expect, so it cannot bootstrap a cluster: \
+                       give it the same --expect as this one";
             self.note_unmet(address, why.to_owned());
         }
         self.note_said(node, other);
@@ -397,9 +397,9 @@ impl Birth {
                 self.note_unmet(
                     &address,
                     format!(
-                        "{}; node {node}, which this one has agreed to found a cluster with, was there: \
-                         start it, or, if it is gone for good, remove node.json from the --dir of those \
-                         that wait",
+                        "{}; node {node}, which this one has agreed to bootstrap a cluster with, \
+                         was there: start it, or, if it is permanently lost, remove node.json \
+                         from the --dir of the waiting nodes",
                         why(error)
                     ),
                 );
@@ -418,19 +418,20 @@ impl Birth {
         let tried = self.plan.join.join(", ");
         if expect == 0 {
             return format!(
-                "looking for a cluster to join at {tried}; for a new one to be born, give all of its \
-                 nodes the same --expect: their number"
+                "looking for a cluster to join at {tried}; to bootstrap a new one, set --expect \
+                 to the node count on every node"
             );
         }
         let met = around.met.len() + 1;
         let mut text =
             format!("waiting for the others: {met} of {expect} nodes have met at {tried}");
         if met > expect as usize {
-            text += &format!("; more than --expect {expect}: give all of them their number");
+            text += &format!("; more than --expect {expect}: set it to the node count on every node");
         }
         for other in around.met.values().filter(|other| other.expect != expect) {
             text += &format!(
-                "; {} was started with --expect {}, this node with {expect}: give all of them the same",
+                "; {} was started with --expect {}, this node with {expect}: use the same value \
+                 on all nodes",
                 other.address, other.expect
             );
         }
@@ -446,14 +447,14 @@ impl Birth {
             let mut said = around.said.iter();
             if let Some((node, _)) = said.find(|(_, (said, _))| said == address) {
                 text +=
-                    &format!(" (node {node} says that it is there: give it another --advertise)");
+                    &format!(" (node {node} advertises that address: give it another --advertise)");
             }
         }
         let is_counted = self.plan.expect > 0;
         for other in around.met.values().filter(|other| !other.met.contains(&me.node) && is_counted)
         {
             text += &format!(
-                "; {} does not find this node at {}: give this one another --advertise",
+                "; {} cannot reach this node at {}: give this one another --advertise",
                 other.address, me.address
             );
         }
@@ -503,7 +504,7 @@ impl Birth {
             Ok((_, Reply::Join(joined))) => Some(joined),
             Ok(_) => None,
             Err(error) => {
-                self.note_unmet(address, format!("it does not take this node in: {}", why(error)));
+                self.note_unmet(address, format!("it refused to add this node: {}", why(error)));
                 None
             }
         }
@@ -554,7 +555,7 @@ impl Birth {
         let mut own = self.own.lock();
         own.founding = None;
         if agree {
-            tracing::info!("a cluster of {} nodes is born: {}", found.members.len(), found.cluster);
+            tracing::info!("bootstrapped a cluster of {} nodes: {}", found.members.len(), found.cluster);
             own.be_born(found)?;
         }
         Ok(())
@@ -566,8 +567,9 @@ impl Birth {
             if is_member() {
                 let (node, cluster) = (self.identity().node, self.identity().cluster);
                 tracing::info!(
-                    "this node is a voter of cluster {cluster} now, and counts in its majority whether it \
-                     runs or not: if that was not meant, take it out with CAIRN.RAFT REMOVE {node}"
+                    "this node is now a voter of cluster {cluster}, and counts towards its quorum \
+                     even when down: if this was unintended, remove it with CAIRN.RAFT REMOVE \
+                     {node}"
                 );
                 self.keep_has_voted();
             } else if self.identity().first.is_empty() {
@@ -583,7 +585,7 @@ impl Birth {
         let mut own = self.own.lock();
         let identity = Identity { has_voted: true, ..own.file.identity.clone() };
         if let Err(error) = own.file.keep(identity) {
-            tracing::warn!("{error}; it is tried again");
+            tracing::warn!("{error}; retrying");
         }
     }
 }

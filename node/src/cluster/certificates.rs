@@ -53,14 +53,14 @@ impl Certificates {
             Ok(Some(identity)) => {
                 if seen.used.is_some() {
                     tracing::info!(
-                        "new certificates for peers were read, and are used from now on"
+                        "reloaded the peer certificates"
                     );
                 }
                 *seen = Seen { used: Some(identity), ..Seen::default() };
             }
             // The files may be partly updated. Log each error once.
             Err(why) if why != seen.failed => {
-                tracing::warn!("certificates for peers were not read anew: {why}");
+                tracing::warn!("cannot reload the peer certificates: {why}");
                 seen.failed = why;
             }
             Err(_) => {}
@@ -90,14 +90,14 @@ impl Certificates {
 /// Returns the validity warning for `own`'s certificate in `file`, at Unix time `now`.
 pub(super) fn warning(file: &Path, own: &Identity, now: Duration) -> String {
     let until = match own.trouble(now) {
-        Some(trouble) => format!("is not good today, no peer believes this node: {trouble}"),
+        Some(trouble) => format!("is not currently valid, so peers reject this node: {trouble}"),
         None => {
             let days = own.days_left(now);
-            format!("is good for {days} more days, then no peer believes this node")
+            format!("expires in {days} days, after which peers will reject this node")
         }
     };
     format!(
-        "the certificate in {} {until}; put another one in its place, it is read while the node runs",
+        "the certificate in {} {until}; replace the file, which is reloaded without a restart",
         file.display()
     )
 }

@@ -91,7 +91,7 @@ impl IdentityFile {
         };
         if text == UNFINISHED {
             return Err(format!(
-                "a restore into {} did not come to its end: run it again, or start with an empty --dir",
+                "a restore into {} did not finish: run it again, or start with an empty --dir",
                 dir.display()
             ));
         }
@@ -154,15 +154,14 @@ impl IdentityFile {
         }
         if self.identity.promised.is_some() {
             return Err(format!(
-                "this node has agreed to be one of the first members of a cluster, which may be there \
-                 by now: start it with the --join it had, or, if nothing came of that cluster, remove \
-                 {} first",
+                "this node agreed to bootstrap a cluster, which may exist by now: start it with \
+                 its previous --join or, if that cluster never formed, remove {} first",
                 self.path.display()
             ));
         }
         let failed = |error| format!("cannot remove {}: {error}", self.path.display());
         fs::remove_file(&self.path).map_err(failed)?;
-        tracing::info!("this node has looked for a cluster before, and is alone from now on");
+        tracing::info!("this node previously tried to join a cluster, and is now standalone");
         Ok(None)
     }
 

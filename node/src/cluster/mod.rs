@@ -122,7 +122,7 @@ impl Peers {
             convert_standalone::settle(dir, settings.durability, capacity_bytes, None)?;
             file.keep(identity.clone())?;
             tracing::info!(
-                "a cluster begins with what {} holds: others are taken in with --join {advertise}",
+                "bootstrapping a cluster from the data in {}: add nodes with --join {advertise}",
                 dir.display()
             );
         }
@@ -281,20 +281,20 @@ fn alone(settings: &Settings) -> Result<(), String> {
     let Settings { dir, expect, cluster_secret, peer_cert, .. } = settings;
     if *expect == 1 {
         return Err(format!(
-            "--expect 1 begins a cluster with what a lone node holds, and {} holds nothing: start it \
-             without --expect first, or with --join if its cluster is there",
+            "--expect 1 bootstraps a cluster from a standalone node's data, and {} holds nothing: \
+             start it without --expect first, or with --join if its cluster already exists",
             dir.display()
         ));
     }
     if *expect > 0 {
         return Err(format!(
-            "--expect {expect} asks for a cluster, and without --join this node would be alone: give \
-             --join with the peer addresses of all of them, or leave --expect out"
+            "--expect {expect} asks for a cluster, and without --join this node would be \
+             standalone: give --join with the peer addresses of all nodes, or leave --expect out"
         ));
     }
     if !cluster_secret.is_empty() || peer_cert.is_some() {
         tracing::warn!(
-            "what proves a node to its peers is given and --join is not: this node is alone"
+            "peer credentials are set but --join is not: this node is standalone"
         );
     }
     Ok(())
@@ -314,14 +314,13 @@ impl<'a> Proof<'a> {
                 Ok(Proof::Files { ca, certificate, key })
             }
             ("", (None, None, None)) => {
-                Err("a node of a cluster needs the secret that its nodes share: set \
-                 CAIRN_CLUSTER_SECRET to what `openssl rand -hex 32` printed once, the same for \
-                 every node"
+                Err("a cluster node needs the shared cluster secret: generate one with `openssl rand \
+                 -hex 32`, and set CAIRN_CLUSTER_SECRET to it on every node"
                     .to_owned())
             }
             (secret, (None, None, None)) => Ok(Proof::Secret(secret)),
-            ("", _) => Err("--peer-ca, --peer-cert and --peer-key are given together".to_owned()),
-            _ => Err("either a cluster secret is given or certificates are, not both".to_owned()),
+            ("", _) => Err("--peer-ca, --peer-cert and --peer-key must be given together".to_owned()),
+            _ => Err("give either a cluster secret or peer certificates, not both".to_owned()),
         }
     }
 
@@ -357,8 +356,9 @@ fn draw(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     let pool = pool_path(dir, ShardId::FIRST);
     if pool.exists() {
         return Err(format!(
-            "{} holds the data of a lone node: to begin a cluster with it, start it with --expect 1 and \
-             without --join (CAIRN_JOIN), and have the others --join it; or give another --dir",
+            "{} holds the data of a standalone node: to bootstrap a cluster from it, start it \
+             with --expect 1 and without --join (CAIRN_JOIN), and have the others --join it; or \
+             give another --dir",
             pool.display()
         ));
     }
@@ -370,8 +370,8 @@ fn first(dir: &Path, given: Option<NodeId>) -> Result<IdentityFile, String> {
     match given.filter(|given| *given != LONE_NODE) {
         None => Ok(IdentityFile::of_first(dir, LONE_NODE)),
         Some(other) => Err(format!(
-            "a lone node becomes node {LONE_NODE} of its cluster, and --peer-cert is node {other}'s: \
-             have one issued for node {LONE_NODE}"
+            "a standalone node becomes node {LONE_NODE} of its cluster, and --peer-cert is node \
+             {other}'s: have one issued for node {LONE_NODE}"
         )),
     }
 }
@@ -390,7 +390,7 @@ fn addresses(settings: &Settings) -> Result<(SocketAddr, String), String> {
     let advertise = match settings.advertise.as_str() {
         "" if ip.is_unspecified() => {
             return Err(format!(
-                "--bind {ip} says not where peers reach this node: give --advertise HOST"
+                "--bind {ip} does not tell peers where to reach this node: give --advertise HOST"
             ));
         }
         "" => SocketAddr::new(ip, port).to_string(),
@@ -444,9 +444,9 @@ fn listening_ip(settings: &Settings) -> Result<IpAddr, String> {
     };
     settings.bind.iter().copied().find(|ip| !is_near(ip)).ok_or_else(|| {
         format!(
-            "--bind {first} lets in nobody from other machines, and {far} is not on that address: give \
-             --bind the address at which the other nodes reach this one, or --bind 0.0.0.0 and \
-             --advertise HOST"
+            "--bind {first} accepts no connections from other machines, and {far} is not on that \
+             address: give --bind the address at which the other nodes reach this one, or --bind \
+             0.0.0.0 and --advertise HOST"
         )
     })
 }

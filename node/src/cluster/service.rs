@@ -150,7 +150,7 @@ impl Service {
         if known.is_none_or(|member| !member.is_voter) {
             birth.find(&transport, *node, address).await.map_err(|why| {
                 let text = format!(
-                    "it says that it is reached at {address}, and is not ({why}): give it another \
+                    "it advertises {address}, but is unreachable there ({why}): give it another \
                      --advertise"
                 );
                 refused(RefusedCode::Unavailable, text)

@@ -100,7 +100,7 @@ pub(super) async fn check(
     }
     match twins.first() {
         Some(at) if !twins.contains(&me.address) && known_at.as_ref() == Some(&me.address) => {
-            tracing::warn!("{}; the others know this one, so it goes on", is_there_twice(&me, at));
+            tracing::warn!("{}; the cluster recognises this process, so it keeps running", is_there_twice(&me, at));
             Ok(())
         }
         Some(at) => Err(refusal(&me, at)),
@@ -119,9 +119,9 @@ fn is_there_twice(me: &Member, at: &str) -> String {
 /// Returns the error with which a duplicate process stops.
 pub(super) fn refusal(me: &Member, at: &str) -> String {
     format!(
-        "{}: this --dir is a copy of its. Start this one with an empty --dir, and it joins as a new \
-         member; if it is to go on in the place of the other, stop that first. For data of their own \
-         take a backup, and restore it",
+        "{}: this --dir is a copy of that node's. Start this one with an empty --dir to join as a \
+         new member; to replace the other process, stop it first. For an independent copy of the \
+         data, take a backup and restore it",
         is_there_twice(me, at)
     )
 }

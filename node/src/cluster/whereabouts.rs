@@ -93,16 +93,16 @@ async fn agree(
         let before = before.map(|member| member.address).unwrap_or_default();
         let doubt = match birth.find(transport, node, &address).await {
             Ok(()) if is_still_at(birth, transport, node, &before).await => format!(
-                "node {node} says that it is reached at {address}, and another process with its \
-                 identity still is at {before}: one --dir is a copy of the other's, stop it"
+                "node {node} advertises {address}, and another process with its identity is still \
+                 at {before}: one --dir is a copy of the other's, stop it"
             ),
             Ok(()) => {
                 found.push((node, address));
                 continue;
             }
             Err(why) => format!(
-                "node {node} says that it is reached at {address}, and is not: {why}; give it another \
-                 --advertise"
+                "node {node} advertises {address}, but is unreachable there: {why}; give it \
+                 another --advertise"
             ),
         };
         if doubted.insert((node, address)) {
@@ -116,7 +116,7 @@ async fn agree(
         Ok(()) => {
             found.iter().for_each(|(node, at)| tracing::info!("node {node} is at {at} now"));
         }
-        Err(why) => tracing::debug!("not agreed yet where members are: {why}"),
+        Err(why) => tracing::debug!("member addresses are not committed yet: {why}"),
     }
 }
 

@@ -111,7 +111,7 @@ fn bind_all(settings: &mut Settings, mut port: u16) -> Result<Vec<Socket>, Strin
                     && (is_not_there(&error) || by_default && is_taken(&error)) =>
             {
                 if is_taken(&error) {
-                    tracing::warn!("clients that look for this node at {ip} find another: {error}");
+                    tracing::warn!("clients that connect to {ip} will reach another server: {error}");
                 }
                 settings.bind.retain(|other| *other != ip);
                 missing = Some(error);

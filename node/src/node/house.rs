@@ -123,8 +123,8 @@ impl Node {
         }
         if limit != self.capacity_bytes {
             tracing::warn!(
-                "--memory {} is not what this node's cluster agreed on, {limit} bytes, which holds; \
-                 CONFIG SET maxmemory on any node changes it for all of them",
+                "--memory {} is overridden by the cluster's limit of {limit} bytes; CONFIG SET \
+                 maxmemory on any node changes it for all nodes",
                 self.capacity_bytes
             );
         }

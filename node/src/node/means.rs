@@ -21,11 +21,11 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
         return capacity_on_device(settings.memory, &pool);
     }
     let shares = Shares::of(dir)
-        .map_err(|error| format!("cannot ask for the free space of {}: {error}", dir.display()))?;
+        .map_err(|error| format!("cannot determine the free space of {}: {error}", dir.display()))?;
     let there = shares.there_bytes;
     let chosen = match settings.memory {
         Some(given) if given < MEMORY_MIN => {
-            return Err(format!("--memory {given} bytes is too little, 16mb is the least"));
+            return Err(format!("--memory {given} bytes is too small: the minimum is 16mb"));
         }
         Some(given) => given,
         // A node with data must start even if the device has filled up since.
@@ -37,7 +37,7 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
         }
         None => match machine::memory_bytes() {
             Some(ram) if ram < 2 * MEMORY_MIN => {
-                return Err(format!("{ram} bytes of memory are too few: a node needs 32 MiB"));
+                return Err(format!("{ram} bytes of memory is not enough: a node needs 32 MiB"));
             }
             ram => {
                 let half = there.min(ram.unwrap_or(u64::MAX)) / 2;
@@ -47,7 +47,8 @@ pub(super) fn capacity_bytes(settings: &mut Settings, dir: &Path) -> Result<u64,
     };
     if chosen > shares.limit_bytes().max(MEMORY_MIN) {
         tracing::warn!(
-            "with --memory {chosen} the pool may take {} bytes, and {} can give {there} to it and the log",
+            "with --memory {chosen} the pool may take {} bytes, and {} has only {there} for it \
+             and the log",
             pool_bytes(chosen),
             dir.display()
         );
@@ -75,10 +76,10 @@ pub(super) fn capacity_on_device(wanted: Option<u64>, device: &Path) -> Result<u
             device.display()
         )),
         _ if chosen < MEMORY_MIN => {
-            Err(format!("--memory {chosen} bytes is too little, 16mb is the least"))
+            Err(format!("--memory {chosen} bytes is too small: the minimum is 16mb"))
         }
         _ if chosen > there => Err(format!(
-            "--memory {chosen} is more than {} has room for: give {there} at most, or leave it out",
+            "--memory {chosen} is more than {} can hold: give {there} at most, or leave it out",
             device.display()
         )),
         _ => Ok(chosen),

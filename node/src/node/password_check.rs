@@ -39,9 +39,10 @@ pub(super) fn before_serving(
     match &missing {
         Some(_) if settings.allows_unauthenticated => {}
         Some(why) if had_password || restored.exists() => return Err(refusal(why)),
-        Some(why) => tracing::warn!("{why}, so clients get in without a password"),
+        Some(why) => tracing::warn!("{why}, so clients can connect without a password"),
         None if had_password && is_open && !settings.allows_unauthenticated => tracing::warn!(
-            "this node had a password at its last start and has none now, so any client gets in"
+            "this node had a password at its last start and has none now, so any client can \
+             connect"
         ),
         None => {}
     }

@@ -132,7 +132,7 @@ impl Node {
         keeper.begin_known()?;
         notifications::listen(&shared);
         let (messenger, taker) = Messenger::start(Arc::clone(&shared))
-            .map_err(|error| format!("cannot start the thread for messages: {error}"))?;
+            .map_err(|error| format!("cannot start the messaging thread: {error}"))?;
         if let Some(peers) = &peers {
             peers.take_messages_by(taker);
         }
@@ -144,7 +144,7 @@ impl Node {
             peers.serve_artifacts(&shared.artifacts);
         }
         let keeper_thread = KeeperThread::start(keeper)
-            .map_err(|error| format!("cannot start the thread that keeps the shards: {error}"))?;
+            .map_err(|error| format!("cannot start the shard management thread: {error}"))?;
         takeover.undo.cancel();
         let Listening { plain, tls, http, sentinel, addresses: [addresses, _], .. } = listening;
         Ok(Node {
@@ -183,7 +183,7 @@ impl Ground {
     fn take(settings: &mut Settings) -> Result<Ground, String> {
         let dir = settings.dir.clone();
         std::fs::create_dir_all(&dir).map_err(|error| {
-            format!("cannot make the directory {}: {error}; choose another --dir", dir.display())
+            format!("cannot create the directory {}: {error}; choose another --dir", dir.display())
         })?;
         let lock = LockFile::acquire(&dir).map_err(|refusal| refusal.to_string())?;
         cleanup::threat(&dir).iter().for_each(|threat| tracing::warn!("{threat}"));
@@ -437,7 +437,7 @@ fn begin_with(shared: &Shared, users: Vec<User>) -> Result<(), String> {
     replicas::block_on(submission.wait(shared.first_replica()));
     if let Some((spec, code)) = submission.batch().failed().first() {
         return Err(format!(
-            "the users of --aclfile could not be kept: {} answers {code}",
+            "the users of --aclfile could not be stored: {} answers {code}",
             spec.name
         ));
     }
@@ -451,7 +451,7 @@ fn shake_hands(shared: &Arc<Shared>) -> Result<Option<Handshakes>, String> {
     let stats = shared.metrics.shard();
     let dealer = Dealer::new(Arc::clone(shared), Arc::clone(&stats));
     let started = Handshakes::start(dealer, Arc::clone(shared), certificate, stats);
-    started.map(Some).map_err(|error| format!("cannot start the thread for TLS: {error}"))
+    started.map(Some).map_err(|error| format!("cannot start the TLS thread: {error}"))
 }
 
 /// Builds the shard manager. `direct` and `sentinel` are advertised addresses, `is_new` means that

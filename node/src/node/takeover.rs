@@ -92,7 +92,7 @@ impl Drop for Undo {
             Ok(()) => {
                 tracing::warn!("this node does not start, so Redis's files are back in place")
             }
-            Err(error) => tracing::error!("cannot take the load of Redis's files back: {error}"),
+            Err(error) => tracing::error!("cannot roll back the load of Redis's files: {error}"),
         }
     }
 }
@@ -241,7 +241,7 @@ fn check_fits(staging: &Path, limit_bytes: u64) -> Result<(), String> {
     match store.overflow_bytes(limit_bytes, 0) {
         0 => Ok(()),
         excess_bytes => Err(format!(
-            "the data take {}, and the memory limit is {}; raise --memory (maxmemory)",
+            "the data needs {}, and the memory limit is {}; raise --memory (maxmemory)",
             human_bytes(limit_bytes + excess_bytes),
             human_bytes(limit_bytes)
         )),
@@ -329,8 +329,8 @@ fn warn_of_unused(settings: &Settings, has_record: bool) {
     if !files.given.is_empty() {
         let names: Vec<&str> = files.given.iter().map(String::as_str).collect();
         tracing::warn!(
-            "without effect, since every write is kept in the log and the pool, and only `--save-rdb yes` adds an \
-             RDB file: {}",
+            "ignored, because every write is kept in the log and the pool, and only `--save-rdb \
+             yes` adds an RDB file: {}",
             names.join(", ")
         );
     }

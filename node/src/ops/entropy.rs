@@ -30,7 +30,7 @@ pub fn random_16() -> [u8; 16] {
 pub fn secret_32() -> io::Result<[u8; 32]> {
     let mut bytes = [0; 32];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map(|()| bytes).map_err(|_| io::Error::other("the system gives no random bytes"))
+    filled.map(|()| bytes).map_err(|_| io::Error::other("cannot get random bytes from the system"))
 }
 
 /// Forty hexadecimal digits naming this run of the process, as INFO's `run_id`.

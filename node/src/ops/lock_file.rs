@@ -63,7 +63,7 @@ impl std::fmt::Display for LockError {
                          to write to it: chown -R {own} {}",
                         dir.display()
                     ),
-                    None => f.write_str("the directory must be there and writable by this user"),
+                    None => f.write_str("the directory must exist and be writable by this user"),
                 }
             }
         }

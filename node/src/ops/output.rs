@@ -101,7 +101,7 @@ impl Shared {
             waiting.writing = true;
             drop(waiting);
             if lost > 0 {
-                let note = format!("({lost} lines were lost here: nobody took them)\n");
+                let note = format!("({lost} lines were lost here: the output was not being read)\n");
                 if write_some(&mut writer, note.as_bytes()) == note.len() {
                     lost = 0;
                 }
@@ -181,7 +181,7 @@ mod tests {
             output.say(b"the last line\n");
             output.finish();
             let taken = String::from_utf8(taken.lock().clone()).expect("text");
-            let note = "(2 lines were lost here: nobody took them)";
+            let note = "(2 lines were lost here: the output was not being read)";
             assert_eq!(taken, format!("the first line\n{note}\nthe last line\n"));
         }
     }

@@ -131,8 +131,9 @@ impl Present {
             (Some(rdb), Some(aof), None) if !is_newer(aof, rdb) => (rdb, false),
             (Some(rdb), Some(aof), None) if has_lost_its_time(rdb) => {
                 return Err(format!(
-                    "{} and {} were copied without their times, so either may be stale: start with `--appendonly \
-                     yes` for the first or `--appendonly no` for the second, or give `cairn import` its path",
+                    "{} and {} were copied without their timestamps, so either may be stale: \
+                     start with `--appendonly yes` for the first or `--appendonly no` for the \
+                     second, or give `cairn import` its path",
                     aof.display(),
                     rdb.display()
                 ));

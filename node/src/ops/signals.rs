@@ -12,7 +12,7 @@ pub struct Signals {
 }
 
 fn hear(kind: SignalKind) -> Result<Signal, String> {
-    signal(kind).map_err(|error| format!("cannot hear signals: {error}"))
+    signal(kind).map_err(|error| format!("cannot install signal handlers: {error}"))
 }
 
 impl Signals {

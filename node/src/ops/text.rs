@@ -38,7 +38,7 @@ pub fn decode_commented(bytes: &[u8]) -> Result<String, String> {
 }
 
 fn decode_lines(bytes: &[u8]) -> Result<String, String> {
-    let why = |at| format!("byte {at} of it is no text in UTF-8 or UTF-16: save it in UTF-8");
+    let why = |at| format!("byte {at} is not valid UTF-8 or UTF-16: save it in UTF-8");
     let text = decode(bytes).map_err(why)?;
     // Lines may end with a carriage return alone.
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
@@ -92,12 +92,13 @@ pub fn foreign_blank(text: &str) -> Option<String> {
     let letter = text.chars().find(is_foreign)?;
     let name = match letter {
         '\u{a0}' => "no-break space",
-        letter if is_unseen(letter) => "letter without width",
-        _ => "blank of another kind",
+        letter if is_unseen(letter) => "zero-width character",
+        _ => "non-ASCII space",
     };
     let code = u32::from(letter);
     Some(format!(
-        "it has a {name} (U+{code:04X}), as text from web pages does: type a blank in its place"
+        "it has a {name} (U+{code:04X}), as text from web pages does: replace it with a plain \
+         space"
     ))
 }
 

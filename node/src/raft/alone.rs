@@ -51,7 +51,7 @@ impl Alone {
         group: Weak<dyn Applier>,
     ) -> Result<Arc<Alone>, String> {
         let failed =
-            |what: &dyn std::fmt::Display| format!("the group cannot begin a term: {what}");
+            |what: &dyn std::fmt::Display| format!("the Raft group cannot begin a term: {what}");
         let applied = group.upgrade().map(|group| group.engine().store().applied());
         let (term, index) = applied.ok_or_else(|| failed(&"it is gone"))?;
         if log.last().is_none_or(|last| last.index < index) {

@@ -210,7 +210,7 @@ impl Consensus {
     ) -> Result<Consensus, String> {
         let steady = log.steady();
         let raft = Raft::new(id, config(timeouts)?, network, log, machine).await;
-        let raft = raft.map_err(|error| format!("the group cannot start: {error}"))?;
+        let raft = raft.map_err(|error| format!("the Raft group cannot start: {error}"))?;
         let metrics = raft.metrics();
         let known = Arc::clone(&steady);
         // No entry is ahead of openraft yet. A shutdown of openraft is detected elsewhere.
@@ -229,7 +229,7 @@ impl Consensus {
         match &self.metrics.borrow_watched().running_state {
             Err(why) => Some(why.to_string()),
             Ok(()) if self.metrics.is_orphaned() => {
-                Some("it failed inside, see the node's log".to_owned())
+                Some("internal error, see the node's log".to_owned())
             }
             Ok(()) => None,
         }
@@ -244,7 +244,7 @@ impl Consensus {
         let first: BTreeMap<_, _> =
             first.into_iter().map(|(node, address)| (node, BasicNode::new(address))).collect();
         let begun = self.raft.initialize(first).await;
-        begun.map_err(|error| format!("the group cannot begin: {error}"))
+        begun.map_err(|error| format!("the Raft group cannot begin: {error}"))
     }
 
     /// Returns whether `node` is the only voter, and the only member, in the effective membership.
@@ -341,16 +341,16 @@ impl Consensus {
     /// The snapshot's membership is unreadable by this build, or it could not be installed.
     pub async fn install(&self, imported: Imported, vote: m::Vote) -> Result<m::Vote, String> {
         let meta = meta_of(imported.head())
-            .ok_or("the pool that came has members that this build cannot read")?;
+            .ok_or("the received snapshot has a membership that this build cannot read")?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Arrived(Box::new(imported)) };
         let asked = messages::from_vote(vote);
         let _paused = self.steady.pause().await;
         let installed = self.raft.install_full_snapshot(asked, snapshot).await;
-        let reply = installed.map_err(|_| "the pool that came could not be installed")?;
+        let reply = installed.map_err(|_| "the received snapshot could not be installed")?;
         if reply.vote > asked {
             // openraft ignored the snapshot. A sender that took this for success would resend the
             // following entries forever.
-            return Err("another leader was heard of while the pool was checked".to_owned());
+            return Err("the leader changed while the snapshot was being verified".to_owned());
         }
         Ok(messages::to_vote(&reply.vote))
     }
@@ -452,7 +452,7 @@ impl Consensus {
         let within = HEAR_WITHIN.max(answer * 2);
         // The member is removed even if this times out.
         let _ =
-            self.raft.wait(Some(within)).metrics(has_it, "a member has heard that it is out").await;
+            self.raft.wait(Some(within)).metrics(has_it, "a member was notified of its removal").await;
     }
 
     /// Leaves joint consensus by committing the new configuration.

@@ -362,7 +362,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.recent.lock().truncate_after(last.map(|last| last.index));
         let keep = last.map(store_id);
         let cut = durable(|done| self.log.truncate_after(self.shard, keep, done)).await;
-        self.told("the log's end could not be cut off", cut)
+        self.told("the log could not be truncated", cut)
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {

@@ -158,8 +158,8 @@ impl Peer {
     /// Sends a leader's request, unless the leader has lost its quorum.
     async fn lead(&self, request: Request, deadline: Duration) -> Result<Reply, CallError> {
         if !self.quorum.may_speak(runtime::current().now()) {
-            let why = "no majority answers this leader: it keeps still, so that another can be \
-                       elected";
+            let why = "this leader has lost its quorum: it has stopped sending, so that another \
+                       can be elected";
             return Err(CallError::Unreachable { to: self.to, why: why.to_owned() });
         }
         self.ask(request, deadline).await
@@ -188,7 +188,7 @@ impl Peer {
         match reached.filter(|_| has_succeeded) {
             Some(reached) if self.positions.note_reached(self.to, reached.index) => {}
             Some(_) => {
-                let why = "it is too far behind for the log, and needs the pool".to_owned();
+                let why = "it is too far behind for the log, and needs a full sync".to_owned();
                 return Err(failed(CallError::Unreachable { to: self.to, why }));
             }
             None => self.positions.forget(self.to),
@@ -364,7 +364,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let SnapshotData::Sending(offer, group) = snapshot.snapshot else {
-            let why = "there is no committed pool to send yet".to_owned();
+            let why = "there is no checkpoint to send yet".to_owned();
             return Err(unreachable(CallError::Unreachable { to: self.to, why }));
         };
         let sent = pin!(send::send(self, &offer, group, messages::to_vote(&vote)));
@@ -420,7 +420,7 @@ pub async fn answer(raft: &Raft, own: ShardId, request: Request) -> Result<Reply
             Ok(Reply::TransferLeader(messages::to_transfer_reply(reply)))
         }
         other => {
-            let what = format!("{:?} is no message for a group", other.kind());
+            let what = format!("{:?} is not a Raft message", other.kind());
             Err(refused(RefusedCode::Malformed, what))
         }
     }
@@ -458,7 +458,7 @@ fn unreadable(what: Unreadable) -> Refused {
 }
 
 fn stopped(error: impl std::fmt::Display) -> Refused {
-    refused(RefusedCode::Unavailable, format!("the group has stopped: {error}"))
+    refused(RefusedCode::Unavailable, format!("the Raft group has stopped: {error}"))
 }
 
 #[cfg(test)]

@@ -122,7 +122,7 @@ impl StateMachine {
     }
 
     fn group(&self) -> io::Result<Arc<dyn Applier>> {
-        self.group.upgrade().ok_or_else(|| io::Error::other("the group is gone"))
+        self.group.upgrade().ok_or_else(|| io::Error::other("the Raft group is gone"))
     }
 }
 
@@ -197,7 +197,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 stand_by(&*self.group()?).await;
                 self.group()?.install(*imported).map_err(io::Error::other)
             }
-            _ => Err(io::Error::other("a snapshot came that did not arrive from a peer")),
+            _ => Err(io::Error::other("the snapshot to install was not received from a peer")),
         }
     }
 
@@ -225,7 +225,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Committed {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<GroupSnapshot> {
-        let group = self.group.upgrade().ok_or_else(|| io::Error::other("the group is gone"))?;
+        let group = self.group.upgrade().ok_or_else(|| io::Error::other("the Raft group is gone"))?;
         stand_by(&*group).await;
         snapshot(&*group)?.ok_or_else(|| io::Error::other("nothing has been committed yet"))
     }

@@ -80,11 +80,11 @@ pub fn check_kept(
     let was = vote.map_or(boot_id, |vote| vote.boot_id);
     if is_lazy && was != boot_id && was != [0; 16] && boot_id != [0; 16] {
         return Err(format!(
-            "the machine was started anew since this member last ran, with --durability everysec: \
-             the last second of what it acknowledged may be gone. {REJOIN}. If the machine ran on, and \
-             only this node's container was started anew, or if a majority of the members went down \
-             with it and none has more: start it once with --durability always, which takes what is \
-             there for all there was"
+            "the machine was rebooted since this member last ran, with --durability everysec: the \
+             last second of acknowledged writes may be lost. {REJOIN}. If the machine kept \
+             running, and only this node's container was restarted, or if a majority of the \
+             members went down with it and none has newer data: start it once with --durability \
+             always, which accepts the existing data as complete"
         ));
     }
     Ok(())

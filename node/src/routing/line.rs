@@ -33,7 +33,7 @@ const WHOLE_BYTES: usize = 64 << 20;
 
 /// The error for a batch that timed out because its leader was overloaded.
 pub(super) const LEADER_BUSY: &str =
-    "TRYAGAIN the node that leads this shard has too much to do: send the command again";
+    "TRYAGAIN this shard's leader is overloaded: retry the command";
 
 /// Why an attempt ended without replies.
 pub(super) enum Again {
@@ -237,14 +237,15 @@ impl Line<'_> {
 pub(super) fn why_failed(error: &CallError, is_read: bool) -> Again {
     match error {
         CallError::TooLong { .. } => Again::Never(
-            "ERR a command is too long to be sent on to the node that leads: split it".to_owned(),
+            "ERR a command is too large to forward to the leader: split it".to_owned(),
         ),
         CallError::Refused { refused, .. } if refused.text == TAKEN_OUT => {
             Again::Never(format!("CLUSTERDOWN {TAKEN_OUT}"))
         }
         CallError::Refused { refused, .. } if refused.code == RefusedCode::Malformed => {
             Again::Never(format!(
-                "ERR the node that leads cannot read this, perhaps for it is of an older build: {}",
+                "ERR the leader cannot decode this request, perhaps because it runs an older \
+                 build: {}",
                 refused.text
             ))
         }

@@ -167,7 +167,8 @@ impl RemoteShard {
                 }
                 Again::Soon if patience.is_over(line.now()) => {
                     submission.batch().fail(&format!(
-                        "CLUSTERDOWN nobody leads shard {}: a majority of its nodes cannot be reached",
+                        "CLUSTERDOWN shard {} has no leader: a majority of its nodes cannot be \
+                         reached",
                         self.shard
                     ));
                     return Ok(());

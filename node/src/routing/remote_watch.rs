@@ -105,7 +105,7 @@ impl RemoteWatches {
             watchers.sessions.insert(client, Session { watches, guard });
         }
         // Keys watched under another leader may have changed unnoticed.
-        let not_known = || refused(RefusedCode::Malformed, "what it watched is not known here");
+        let not_known = || refused(RefusedCode::Malformed, "its watched keys are unknown on this node");
         let session = watchers.sessions.get(&client).ok_or_else(not_known)?;
         let now_ms = replica.wall_ms().max(engine.store().clock_ms());
         for op in operations(ops) {

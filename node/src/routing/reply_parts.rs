@@ -119,8 +119,8 @@ impl PendingReplies {
                 drop(held);
                 drop(dropped);
                 tracing::warn!(
-                    "a reply is cut off whose client, at node {}, is slow to take it: copies of {} \
-                     MiB for such are held already",
+                    "aborting a reply to a slow client at node {}: {} MiB are already buffered \
+                     for slow clients",
                     place.0,
                     HELD_BYTES_MAX >> 20,
                 );
@@ -134,7 +134,7 @@ impl PendingReplies {
     /// The ticket is unknown or has expired.
     pub fn take(&self, to: NodeId, ticket: u64) -> Result<VecDeque<Part>, Refused> {
         let taken = self.0.lock().take((to, ticket));
-        let gone = || refused(RefusedCode::Failed, "the rest of that reply is not kept any more");
+        let gone = || refused(RefusedCode::Failed, "the rest of that reply is no longer available");
         taken.ok_or_else(gone)
     }
 
@@ -168,7 +168,7 @@ impl Held {
     ) -> Result<Bytes, Refused> {
         let bytes = ready_bytes(&parts);
         if self.bytes + bytes > HELD_BYTES_MAX {
-            return Err(refused(RefusedCode::Failed, "too many long replies are on their way"));
+            return Err(refused(RefusedCode::Failed, "too many large replies are in flight"));
         }
         self.bytes += bytes;
         self.rests.insert(place, Rest { parts, asked: now });

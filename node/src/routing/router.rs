@@ -291,7 +291,7 @@ impl Router {
             Outcome::NotLeader => Err(Again::Soon),
             Outcome::Unknown => {
                 let shard = self.replica.shard();
-                tracing::debug!("it is not known what became of a write to shard {shard}");
+                tracing::debug!("the outcome of a write to shard {shard} is unknown");
                 Err(Again::Unknown)
             }
         }
@@ -446,7 +446,7 @@ impl Router {
             Role::Follower(leader) => leader,
         };
         let leader =
-            leader.ok_or("nobody leads at the moment, who would take it out: ask again")?;
+            leader.ok_or("there is currently no leader to remove the member: try again")?;
         let said = self.ask_leader(leader, Ask::Remove { node }).await;
         match said {
             Ok(Forwarded::Done { flags, payload, .. }) if flags & REMOVE != 0 => {
@@ -456,11 +456,12 @@ impl Router {
                 }
             }
             Ok(Forwarded::Done { .. }) => {
-                Err(format!("node {leader} leads, and is of a build that must be asked itself"))
+                Err(format!("the leader, node {leader}, runs an older build: send the command to it \
+                       directly"))
             }
-            Ok(Forwarded::NotLeader { .. }) => Err("the leader has just changed: ask again".into()),
+            Ok(Forwarded::NotLeader { .. }) => Err("the leader has just changed: try again".into()),
             Err(error) => Err(format!(
-                "{error}; it may have been taken out all the same: look at CAIRN.RAFT STATUS"
+                "{error}; the member may still have been removed: check CAIRN.RAFT STATUS"
             )),
         }
     }
@@ -492,7 +493,7 @@ impl Router {
         let start = self.now();
         loop {
             if let Some(stopped) = self.replica.stop_reason() {
-                return Err(format!("this node takes no writes any more ({stopped})"));
+                return Err(format!("this node no longer accepts writes ({stopped})"));
             }
             if self.replica.is_taken_out() {
                 return Err("this node was taken out of its cluster: ask another".to_owned());
@@ -501,8 +502,8 @@ impl Router {
                 return Ok(upto);
             }
             if self.now() - start > LEADER_WITHIN {
-                let text = "nobody leads this cluster, so nobody can say what it has acknowledged: \
-                            see which of its members are down";
+                let text = "this cluster has no leader to confirm the acknowledged writes: check \
+                            which of its members are down";
                 return Err(text.to_owned());
             }
             self.rest(PAUSE * 10).await;

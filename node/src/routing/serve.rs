@@ -172,7 +172,7 @@ impl Router {
             Err(Again::Soon | Again::Full) => Ok(self.nobody()),
             Err(Again::Never(why)) => Err(refused(RefusedCode::Malformed, why)),
             Err(Again::Unknown) => {
-                Err(refused(RefusedCode::Failed, "it is not known what became of it"))
+                Err(refused(RefusedCode::Failed, "the outcome is unknown"))
             }
             Ok(None) => Ok(Forwarded::Done { count: 0, flags: BROKEN, payload: Bytes::new() }),
             Ok(Some(mut answer)) => {
@@ -252,7 +252,7 @@ impl Router {
             return Err(
                 match self.replica.all_have_fourth_engine() || !self.replica.is_in_term() {
                     true => Again::Soon,
-                    false => Again::Never("another node has yet to be upgraded".to_owned()),
+                    false => Again::Never("another node has not been upgraded yet".to_owned()),
                 },
             );
         }
@@ -343,7 +343,7 @@ impl Router {
             let (silent, _turn) = (read.silent, read.turn().await);
             let reply = self.replica.executor().aside(move || read.run_whole()).await;
             let reply =
-                reply.ok_or_else(|| refused(RefusedCode::Failed, "a read failed inside"))?;
+                reply.ok_or_else(|| refused(RefusedCode::Failed, "a read failed with an internal error"))?;
             if !silent {
                 left.push_front(Part::Ready(reply.into()));
             }

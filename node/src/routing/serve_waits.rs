@@ -33,7 +33,7 @@ const SOMETHING: u32 = 1;
 const UNKNOWN: u32 = 2;
 
 fn unknown() -> Refused {
-    refused(RefusedCode::Failed, "it is not known what became of it")
+    refused(RefusedCode::Failed, "the outcome is unknown")
 }
 
 impl Router {
@@ -80,7 +80,7 @@ impl Router {
                 None => self.nobody(),
             }),
             Ask::Leave { session } => Ok(self.leave_older(from, session).await),
-            _ => Err(refused(RefusedCode::Malformed, "nobody waits by that")),
+            _ => Err(refused(RefusedCode::Malformed, "no such blocked client")),
         }
     }
 

@@ -120,7 +120,7 @@ pub async fn run_staged(way: &mut ShardClient<'_>) -> Result<(), WireError> {
     if way.local().is_some_and(|replica| !replica.takes_version(LONG_OPERATIONS)) {
         way.batch().take_replies(&mut Vec::new());
         return Err(WireError::Static(
-            "ERR so long a command can be used once all nodes of the cluster run this version",
+            "ERR a command this large can be used once all nodes of the cluster run this version",
         ));
     }
     let id = way.new_stage_id();

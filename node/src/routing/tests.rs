@@ -537,7 +537,7 @@ fn other_shards_switch_after_the_first_whatever_their_members_say() {
 #[test]
 fn a_node_that_joins_never_says_that_it_was_taken_out() {
     let scene = Scene::new_joining();
-    let being_filled = Some(Unready::Other("it is no voter yet: it is being filled".to_owned()));
+    let being_filled = Some(Unready::Other("it is not a voter yet: it is still syncing".to_owned()));
     assert_eq!(scene.replica.unready(), being_filled);
     let members = |term, index, voters: &[NodeId]| {
         let members = types::voters(voters.iter().map(|node| (*node, format!("peer:{node}"))));

@@ -281,7 +281,7 @@ impl Connection {
         self.thread.shared.clients.remove(self.client.id);
         if self.client.outbox.has_overflowed() {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
-            tracing::warn!("closed client {}: it takes messages too slowly", self.client.address);
+            tracing::warn!("closed client {}: it reads messages too slowly", self.client.address);
         }
     }
 
@@ -378,7 +378,7 @@ impl Connection {
                     if error == ProtocolError::Tls {
                         // A TLS client will not display the error reply, so log it.
                         let address = self.client.address;
-                        tracing::info!("closing client {address}: it speaks TLS to a port without");
+                        tracing::info!("closing client {address}: it speaks TLS to a plaintext port");
                     }
                     Writer::new(&mut scratch.out, self.session.proto)
                         .error_text(&error.to_string());

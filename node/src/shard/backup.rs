@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 pub const WRITTEN_BY: &str = concat!("cairn ", env!("CARGO_PKG_VERSION"));
 
 const IS_TAKEN: &str =
-    "another backup is being taken from this node: wait for its end, or ask another node";
+    "another backup is being taken from this node: wait for it to finish, or ask another node";
 
 /// A replica's backup state. Only one backup runs at a time, since each costs time and space.
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Backups {
         let lent = self.lent.lock();
         let found = lent.as_ref().filter(|(to, backup)| *to == node && backup.about.id == id);
         found.map(|(_, backup)| Arc::clone(backup)).ok_or_else(|| {
-            "this node was started anew, or has let go of the backup: begin it again".to_owned()
+            "this node has restarted or released the backup: start the backup again".to_owned()
         })
     }
 }
@@ -158,7 +158,7 @@ impl Backup {
     fn let_go(&self, why: String) {
         let mut state = self.state.lock();
         if let State::Begun(_) = *state {
-            tracing::warn!("a backup was given up: {why}");
+            tracing::warn!("a backup was aborted: {why}");
             *state = State::LetGo(why);
         }
     }
@@ -218,7 +218,7 @@ fn gather(export: &Export, replica: &Replica, number: u64) -> Result<Option<Vec<
 fn failed(error: &TransferError) -> String {
     match error {
         TransferError::Replaced => {
-            "this node was given another member's pool meanwhile: begin the backup again".to_owned()
+            "this node had a full sync during the backup: start the backup again".to_owned()
         }
         TransferError::Store(StoreError::Corrupt(_)) => {
             format!("{error}; in a cluster, take the backup from another node")
@@ -282,7 +282,7 @@ impl Replica {
                 let lacks = match holds {
                     Holds::Upto(upto) => format!("those up to {upto} were acknowledged"),
                     Holds::Moment(_) => {
-                        format!("the moment that shard {} shares with all others is", self.shard())
+                        format!("the point in time that shard {} shares with all others is", self.shard())
                     }
                 };
                 return Err(format!(
@@ -307,7 +307,7 @@ impl Replica {
     ) -> Result<Option<Vec<u8>>, String> {
         if matches!(step, BackupStep::Begin | BackupStep::BeginBehind) {
             if !self.is_filled() {
-                return Err("this node has yet to be filled with the shard".to_owned());
+                return Err("this node has not synced the shard yet".to_owned());
             }
             // A node reads one backup at a time, so its previous one is over.
             self.backups.lent.lock().take_if(|(node, _)| *node == to);
@@ -328,7 +328,7 @@ impl Replica {
             BackupStep::Next => {
                 let (backup, replica) = (Arc::clone(&backup), Arc::clone(self));
                 let piece = self.executor().aside(move || backup.next(&replica)).await;
-                piece.ok_or("it failed inside; see the server's log")?
+                piece.ok_or("internal error; see the server's log")?
             }
             _ => Ok(None),
         };
@@ -352,7 +352,7 @@ impl Replica {
         };
         if is_silent {
             let seconds = SILENT.as_secs();
-            backup.let_go(format!("nothing of it was taken for {seconds} s: begin it again"));
+            backup.let_go(format!("the client read nothing for {seconds} s: start the backup again"));
             self.backups.lent.lock().take_if(|(_, lent)| Arc::ptr_eq(lent, &backup));
         }
     }
@@ -366,8 +366,8 @@ impl Replica {
     pub(crate) fn let_go_of_backup(&self) -> bool {
         self.backups.shortages.fetch_add(1, Ordering::Relaxed);
         let Some(backup) = self.backups.current() else { return false };
-        let text = "writers needed the room of what was overwritten while it was taken: take it when \
-                    less is written, from another node, or give this one more --memory";
+        let text = "writers needed the space that the backup was retaining: retry under a lighter \
+                    write load or from another node, or give this one more --memory";
         backup.let_go(text.to_owned());
         true
     }

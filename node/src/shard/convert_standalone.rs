@@ -56,7 +56,7 @@ pub fn settle(
     let settled = settled?;
     let replicas: Vec<Arc<Replica>> = all.iter().map(|one| Arc::clone(&one.replica)).collect();
     let driver_thread = DriverThread::start(replicas.clone())
-        .map_err(|error| format!("cannot start the thread that drives the shards: {error}"))?;
+        .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
     replicas.iter().for_each(|replica| block_on(replica.end()));
     driver_thread.stop();
     for (replica, upto) in replicas.iter().zip(settled) {
@@ -78,7 +78,7 @@ struct Settling {
 impl Settling {
     fn begin(recovery: Recovery, limit_bytes: u64, alarm: &Arc<Alarm>) -> Result<Settling, String> {
         if let Some(reason) = recovery.found.halted {
-            return Err(format!("{reason}; a cluster needs sound data to begin with"));
+            return Err(format!("{reason}; a cluster must be bootstrapped from intact data"));
         }
         let metrics = Metrics::new(0);
         let stats = [metrics.shard(), metrics.shard()];
@@ -106,7 +106,7 @@ impl Settling {
     /// Places all shards on this node in the shard map.
     fn place_all_here(&self) -> Result<(), String> {
         let map = read_shard_map(&self.replica.read().store().view());
-        let mut map = map.ok_or("the backup's map of the shards is missing: use another backup")?;
+        let mut map = map.ok_or("the backup's shard map is missing: use another backup")?;
         for placed in map.shards.values_mut() {
             *placed = Placed { nodes: vec![LONE_NODE], seed: None };
         }

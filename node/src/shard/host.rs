@@ -79,11 +79,11 @@ impl Host {
     ) -> Result<Host, String> {
         let (replica, pace) = (|| Arc::clone(first), shared.pace);
         let committer = CommitterThread::start(replica(), committer, pace)
-            .map_err(|error| format!("cannot start the thread that commits: {error}"))?;
+            .map_err(|error| format!("cannot start the checkpointer thread: {error}"))?;
         let driver = DriverThread::start([replica()])
-            .map_err(|error| format!("cannot start the thread that drives the shards: {error}"))?;
+            .map_err(|error| format!("cannot start the shard driver thread: {error}"))?;
         let scrubber = Scrubber::start(replica(), shared.scrub_rate)
-            .map_err(|error| format!("cannot start the thread that scrubs: {error}"))?;
+            .map_err(|error| format!("cannot start the scrubber thread: {error}"))?;
         let log = Arc::clone(first.log());
         let (commits, scrubbing) = (Arc::<AllCommits>::default(), scrubber.stats());
         commits.add(first.shard(), committer.stats());
@@ -164,7 +164,7 @@ impl Host {
         let left = PoolFile::new(pool_path(&self.shared.dir, shard)).leave();
         match left.and_then(|()| self.finish_end(shard)) {
             Ok(()) => tracing::info!("this node has no replica of shard {shard} any more"),
-            Err(error) => tracing::warn!("what is left of shard {shard} stays here: {error}"),
+            Err(error) => tracing::warn!("cannot remove the remaining data of shard {shard}: {error}"),
         }
     }
 
@@ -184,7 +184,7 @@ impl Host {
     pub fn finish_ends(&self) {
         for shard in left_pools(&self.shared.dir) {
             if let Err(error) = self.finish_end(shard) {
-                tracing::warn!("what is left of shard {shard} stays here: {error}");
+                tracing::warn!("cannot remove the remaining data of shard {shard}: {error}");
             }
         }
     }

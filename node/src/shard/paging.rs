@@ -55,7 +55,7 @@ pub fn review(replicas: &[Arc<Replica>], memory_bytes: u64) {
     let is_on = pools_bytes > memory_bytes / 4 * 3;
     if is_on && !replicas.iter().any(|replica| replica.paging.is_on()) {
         tracing::info!(
-            "the data take {pools_bytes} bytes, and there are {memory_bytes} bytes of memory: \
+            "the data takes {pools_bytes} bytes, and there are {memory_bytes} bytes of memory: \
              commands will read from the disk"
         );
     }

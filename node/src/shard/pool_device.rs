@@ -17,8 +17,9 @@ pub fn link_device(dir: &Path, device: &Path) -> Result<(), String> {
     let (link, shown) = (pool_path(dir, ShardId::FIRST), device.display());
     if !is_device(device) {
         return Err(format!(
-            "--pool {shown} is no character device: it is for devdax devices, such as /dev/dax0.0; \
-             a pool in a file lies in --dir, so give a --dir on the file system it is to be on"
+            "--pool {shown} is not a character device: it is for devdax devices, such as \
+             /dev/dax0.0; a file-backed pool is stored in --dir, so choose a --dir on the desired \
+             file system"
         ));
     }
     let device = std::path::absolute(device).map_err(|error| format!("--pool {shown}: {error}"))?;
@@ -32,13 +33,13 @@ pub fn link_device(dir: &Path, device: &Path) -> Result<(), String> {
         Ok(_) => match std::fs::read_link(&link) {
             Ok(target) if target == device => Ok(()),
             Ok(target) => Err(format!(
-                "{} leads to {}, not to {shown}: leave --pool out, or, if the device has a new \
+                "{} links to {}, not to {shown}: leave --pool out, or, if the device has a new \
                  name, remove that link first",
                 link.display(),
                 target.display()
             )),
             Err(_) => Err(format!(
-                "{} is a pool of its own: leave --pool out, or give another --dir",
+                "{} is already a pool file: leave --pool out, or give another --dir",
                 link.display()
             )),
         },
@@ -62,8 +63,8 @@ mod tests {
         std::fs::remove_file(&link).expect("is there");
         std::fs::write(&link, b"a pool").expect("a file");
         let refused = link_device(dir.path(), null).expect_err("a pool is there");
-        assert!(refused.contains("a pool of its own"), "{refused}");
+        assert!(refused.contains("already a pool file"), "{refused}");
         let refused = link_device(dir.path(), &link).expect_err("no device");
-        assert!(refused.contains("no character device"), "{refused}");
+        assert!(refused.contains("not a character device"), "{refused}");
     }
 }

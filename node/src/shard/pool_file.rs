@@ -238,8 +238,8 @@ impl PoolLocation for PoolFile {
         match self.0.is_symlink() {
             false => Ok(()),
             true => Err(format!(
-                "{} leads to a device: a peer's pool cannot be put there; stop the node, blank the \
-                 device and let the node join anew",
+                "{} links to a device: a peer's snapshot cannot be installed there; stop the \
+                 node, wipe the device and let the node join again",
                 self.0.display()
             )),
         }

@@ -188,7 +188,7 @@ pub fn recover_all(
         let pool = pool_path(dir, shard);
         if !pool.exists() {
             return Err(format!(
-                "{} is missing, and some of the data were in it: restore the directory whole",
+                "{} is missing, and held part of the data: restore the whole directory",
                 pool.display()
             ));
         }
@@ -248,7 +248,7 @@ pub fn resume(options: &Options<'_>, pair: Pair) -> Result<Recovery, String> {
     let (mut store, committer, mut opened) = pool;
     if opened.read_only.is_none() && go_on(&mut store, &recovered, options.shard)? {
         opened.applied = store.applied();
-        watch.lap("gone on where the last process ended");
+        watch.lap("resumed from the previous process's state");
     }
     // A membership change is synced with all earlier entries, so a shorter log has no newer
     // membership than the pool.
@@ -316,7 +316,7 @@ fn go_on(store: &mut Store, recovered: &Recovered, shard: ShardId) -> Result<boo
     let last = recovered.shards.get(&shard).and_then(|state| state.last);
     let Some(last) = last else { return Ok(false) };
     store.resume(boot_id(), (last.term, last.index)).map_err(|error| {
-        format!("{error}; start the node again: it then goes by what was committed, and the log")
+        format!("{error}; start the node again: it will recover from the last checkpoint and the log")
     })
 }
 
@@ -327,8 +327,8 @@ fn be_alone(store: &mut Store, found: &mut Found) -> Result<(), String> {
     }
     if !store.membership().is_empty() {
         found.notes.push(
-            "these are the data of a cluster's member: all of them are taken for agreed, and this node \
-             goes on alone"
+            "this data belongs to a cluster member: all its log entries are treated as committed, \
+             and this node continues standalone"
                 .to_owned(),
         );
     }
@@ -358,8 +358,8 @@ fn log_medium(options: &Options<'_>, pool: Medium) -> Result<Medium, String> {
     let medium = medium_in(place).map_err(|error| error.to_string())?;
     if medium == Medium::Tmpfs && pool != Medium::Tmpfs {
         return Err(format!(
-            "{} is memory that a restart of the machine empties, the pool is not: its log would be \
-             lost, and with it what the pool is worth; put --dir on a file system that lasts",
+            "{} is in volatile memory but the pool is not: a reboot would lose the log and make \
+             the pool unusable; put --dir on a persistent file system",
             place.display()
         ));
     }
@@ -420,22 +420,23 @@ fn check_pair(
     }
     let remedy = match owes_nobody {
         true if recovered.created => {
-            "restore both from one backup; without one, `cairn repair` goes on with what the pool holds"
+            "restore both from one backup; without one, `cairn repair` continues with what the \
+             pool holds"
         }
         true => {
-            "restore both from one backup, or start with --durability everysec once to give up \
+            "restore both from one backup, or start with --durability everysec once to discard \
              what the log held"
         }
         // The lost log held entries and votes that other members rely on.
         false => {
-            "start with an empty --dir, and it joins again as a new member; only if no other member \
-             has the data any more, remove node.json instead and start this one alone, with \
-             --durability everysec"
+            "start with an empty --dir, and it joins again as a new member; only if no other \
+             member has the data any more, remove node.json instead and start this node \
+             standalone, with --durability everysec"
         }
     };
     Err(format!(
-        "the log {dir}/log ends at entry {last}, the pool {pool} holds entries up to \
-         {applied}: the log was removed or is another's; {remedy}"
+        "the log {dir}/log ends at entry {last}, the pool {pool} holds entries up to {applied}: \
+         the log was removed or belongs to another pool; {remedy}"
     ))
 }
 
@@ -485,7 +486,7 @@ pub fn pairing((_, applied): (Term, LogIndex), recovered: &Recovered, shard: Sha
 fn notes(opened: &Opened, recovered: &Recovered) -> Vec<String> {
     let cut = recovered.cut.as_ref().map(|cut| {
         format!(
-            "{}: an incomplete batch at byte {} was cut; it was never acknowledged",
+            "{}: an incomplete batch at byte {} was truncated; it was never acknowledged",
             cut.file, cut.offset
         )
     });

@@ -289,7 +289,7 @@ fn get_past(
                 true => {
                     refused(&format_args!("{stopped}; free space there and start the node again"))
                 }
-                false => Behind::Halted(format!("{stopped}; this shard serves no more writes")),
+                false => Behind::Halted(format!("{stopped}; this shard no longer accepts writes")),
             });
         };
         let void = Void { at: *at, cause, takes_transactions: true };

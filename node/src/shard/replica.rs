@@ -408,7 +408,7 @@ impl Replica {
     /// Stops applying after an operation failed, since skipping it would fork the history. Reads
     /// are still served.
     pub fn halt(&self, reason: String) {
-        tracing::error!("{reason}; what can be read is served on");
+        tracing::error!("{reason}; readable data is still served");
         self.refuse_writes(reason);
         if let Some(consensus) = self.consensus.get().cloned() {
             // A leader that cannot apply would block the election of another.

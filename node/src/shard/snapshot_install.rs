@@ -31,8 +31,8 @@ impl Replica {
         let put = self.check_installable(brought.1).and_then(|()| self.location().put(imported));
         put.inspect_err(|error| {
             self.stop(format!(
-                "a peer's pool could not take the place of {}: {error}; the old one is there \
-                 still: restart the node when that is mended",
+                "a peer's snapshot could not replace {}: {error}; the old pool is intact: fix the \
+                 cause and restart the node",
                 self.location().place()
             ));
         })?;
@@ -45,7 +45,7 @@ impl Replica {
 
     fn stop_halfway(&self, error: &str) {
         self.stop(format!(
-            "a peer's pool took the place of {} and could not be gone on with: {error}; restart the node",
+            "a peer's snapshot replaced {} but could not be loaded: {error}; restart the node",
             self.location().place()
         ));
     }
@@ -58,8 +58,8 @@ impl Replica {
         let (_, applied) = self.read().store().applied();
         if brought < applied {
             return Err(format!(
-                "a peer sent a pool with entries up to {brought}, older than the {applied} that are \
-                 applied here",
+                "a peer sent a snapshot with entries up to {brought}, older than the {applied} \
+                 that are applied here",
             ));
         }
         Ok(())

@@ -54,18 +54,18 @@ impl Replica {
         let chunks = head.chunks();
         if arriving.as_ref().is_none_or(|arriving| arriving.id != begin.id) {
             if let Some(Arriving { stage: Stage::Finishing, .. }) = &*arriving {
-                return Err(refused(RefusedCode::Busy, "another pool is being installed"));
+                return Err(refused(RefusedCode::Busy, "another snapshot is being installed"));
             }
             if let Err(error) = self.location().check_replaceable() {
                 // Stop before a futile transfer: this member could never catch up.
-                self.stop(format!("a peer sends the whole pool: {error}"));
+                self.stop(format!("cannot accept a full sync from a peer: {error}"));
                 return Err(failed(error));
             }
             // Free the space of an earlier transfer first.
             *arriving = None;
             let import = self.location().arrive(head, &self.pool_options());
             let import = import.map_err(|error| self.refuse_pool(error))?;
-            tracing::info!("a peer sends its pool of {} bytes", begin.reserve_bytes);
+            tracing::info!("receiving a snapshot of {} bytes from a peer", begin.reserve_bytes);
             *arriving = Some(Arriving { id: begin.id, stage: Stage::Coming(import) });
         }
         let next_chunk = match arriving.as_ref().map(|arriving| &arriving.stage) {
@@ -78,7 +78,7 @@ impl Replica {
     /// Builds the refusal, and logs it with throttling.
     fn refuse_pool(&self, why: String) -> Refused {
         if self.refused_pool.is_news(self.executor().now(), &why) {
-            tracing::warn!("a peer's pool is not taken: {why}");
+            tracing::warn!("rejected a peer's snapshot: {why}");
         }
         failed(why)
     }
@@ -166,7 +166,7 @@ impl Finishing<'_> {
     async fn finish(mut self, import: Import, id: SnapshotId, vote: Vote) -> Result<(), Refused> {
         let finish = move || import.finish(&mut |_, _| {}).map_err(|error| error.to_string());
         let finished: Option<Result<Imported, String>> = self.group.executor().aside(finish).await;
-        let finished = finished.unwrap_or_else(|| Err("failed inside; see the node's log".into()));
+        let finished = finished.unwrap_or_else(|| Err("internal error; see the node's log".into()));
         let imported = finished.map_err(failed)?;
         let index = imported.head().applied().1;
         let vote = self.group.take_over(imported, vote).await.map_err(failed)?;
@@ -177,5 +177,5 @@ impl Finishing<'_> {
 }
 
 fn not_here() -> Refused {
-    refused(RefusedCode::Unavailable, "no such snapshot is on its way here")
+    refused(RefusedCode::Unavailable, "no such snapshot transfer is in progress")
 }

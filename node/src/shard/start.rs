@@ -73,10 +73,11 @@ pub fn start(
 /// serve stale reads although its peers have all data.
 fn leave_to_the_others(reason: &str) -> String {
     format!(
-        "{reason}. On a lone node, that is: a member of a cluster would answer what has grown old, so \
-         it does not start. Move its --dir aside and start it with an empty --dir: it joins again as \
-         a new member, and the others fill it. Should no other have the data any more, start what was \
-         moved aside alone, without --join and without the file node.json: it serves what can be read"
+        "{reason}. That applies to a standalone node: a cluster member would serve stale data, so \
+         it does not start. Move its --dir aside and start it with an empty --dir: it joins again \
+         as a new member and resyncs from its peers. If no other member has the data, start the \
+         old directory standalone, without --join and without the file node.json: it serves what \
+         is readable"
     )
 }
 

@@ -73,7 +73,7 @@ fn take(
     let outcome = read_all(&mut stream, pieces, quiet);
     match stream.failed {
         Some(why) => Err(why),
-        None => outcome.map_err(|error| format!("the backup did not come whole: {error}")),
+        None => outcome.map_err(|error| format!("the backup was not received intact: {error}")),
     }
 }
 
@@ -214,7 +214,7 @@ impl Node {
     fn receive(&mut self) -> Result<Value, String> {
         match self.0.receive()? {
             Value::Error(text) if text.starts_with("ERR unknown command") => Err(format!(
-                "{} is of a build that takes no backups: upgrade it first",
+                "{} runs a build without backup support: upgrade it first",
                 self.0.place
             )),
             Value::Error(text) => Err(self.0.refused(&text)),
@@ -305,7 +305,7 @@ pub(super) struct Unfinished {
 impl Unfinished {
     pub(super) fn create(dir: &Path) -> Result<Unfinished, String> {
         if !dir.is_dir() {
-            return Err(format!("{} is no directory: make it first", dir.display()));
+            return Err(format!("{} is not a directory: create it first", dir.display()));
         }
         remove_leftovers(dir);
         // Not the pid, which is the same in all containers that share the directory.
@@ -439,6 +439,6 @@ mod tests {
         assert_eq!(fs::read(&second).expect("there"), b"two");
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
         let refused = Unfinished::create(&dir.path().join("none")).err().expect("not there");
-        assert!(refused.contains("no directory"), "{refused}");
+        assert!(refused.contains("not a directory"), "{refused}");
     }
 }

@@ -46,7 +46,7 @@ impl Findings {
     }
 
     fn print(&self) {
-        self.mends.iter().for_each(|mend| say(&format!("mended by the next start: {mend}")));
+        self.mends.iter().for_each(|mend| say(&format!("repaired by the next start: {mend}")));
         self.problems.iter().for_each(|problem| say(&format!("problem: {problem}")));
         if self.unlisted > 0 {
             say(&format!("problem: {} more", self.unlisted));
@@ -54,14 +54,14 @@ impl Findings {
         self.wrong_indexes.iter().for_each(|wrong| say(&format!("problem: {wrong}")));
         match self.verdict() {
             Verdict::Clean => say("clean"),
-            Verdict::Mendable => say("sound; start the node to have this mended"),
+            Verdict::Mendable => say("intact; start the node to repair this"),
             _ if self.problems.is_empty() => say(
-                "wrong indexes: all keys are whole, but searches do not find them as they are; make \
-                 each index anew as its line says, once for the whole cluster",
+                "wrong indexes: all keys are intact, but search results do not match them; \
+                 recreate each index as its line says, once for the whole cluster",
             ),
             _ => say(
                 "damaged: keep a copy of the directory, then restore it from a backup or a peer; \
-                 a node started on it serves what is whole and answers CORRUPT for the rest, unless \
+                 a node started on it serves intact data and answers CORRUPT for the rest, unless \
                  its log is damaged: then `cairn repair` shows what can be kept",
             ),
         }
@@ -91,8 +91,8 @@ pub fn check(args: &CheckArgs) -> Result<Verdict, String> {
     for (path, bytes) in place.pools().iter().filter_map(|(_, pool)| incoming(pool)) {
         let size = human_bytes(bytes);
         say(&format!(
-            "{}: {size} of a peer's pool that has not arrived whole; the next transfer goes on with \
-             it or begins anew, and without it too",
+            "{}: {size} of an incomplete snapshot transfer; the next transfer resumes or restarts \
+             it, and does not need this file",
             path.display()
         ));
     }
@@ -129,8 +129,8 @@ fn check_pool(
     if report.leaked_blocks > 0 {
         let blocks = report.leaked_blocks;
         findings.problems.push(format!(
-            "{blocks} blocks are marked in use and nothing leads to them: no data is wrong, their \
-             space is lost"
+            "{blocks} blocks are marked in use but unreachable: the data is correct, but their \
+             space is leaked"
         ));
     }
     Ok(Some(report.applied))
@@ -141,7 +141,7 @@ fn check_indexes_of(pool: &Path, findings: &mut Findings) -> Result<(), String> 
     match look_at_file(pool, check_indexes) {
         Ok(report) if report.indexes == 0 => {}
         Ok(report) => {
-            say(&format!("indexes: {} held against their keys", report.indexes));
+            say(&format!("indexes: {} checked against their keys", report.indexes));
             let in_pool = |wrong| format!("{}: {wrong}", pool.display());
             findings.wrong_indexes.extend(report.wrong.iter().map(in_pool));
         }
@@ -189,12 +189,12 @@ fn check_artifacts(args: &CheckArgs, findings: &mut Findings) {
         });
         let why = match is_whole {
             Ok(true) => continue,
-            Ok(false) => "it has other bytes than were sealed".to_owned(),
+            Ok(false) => "its content has changed since it was sealed".to_owned(),
             Err(error) => error.to_string(),
         };
         let shown = path.display();
         findings.problems.push(format!(
-            "{shown}: {why}; a member of a cluster fetches it anew if you remove it"
+            "{shown}: {why}; a member of a cluster fetches it again if you remove it"
         ));
     }
     if !artifacts.is_empty() {
@@ -255,8 +255,8 @@ fn check_pair(
         )),
         Pairing::LogTooShort { last } => findings.problems.push(format!(
             "the log {log_dir} ends at entry {last}, the pool {pool} holds entries up to \
-             {applied_index}: the log was removed, is another's, or lost its end to a power loss \
-             under --durability everysec (a start with that option accepts the last)"
+             {applied_index}: the log was removed, belongs to another pool, or lost its tail to a \
+             power loss under --durability everysec (a start with that option accepts the last)"
         )),
     }
 }

@@ -66,7 +66,7 @@ fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
         move_bar(done, total);
         if has_lines && told.elapsed() >= LINES {
             told = Instant::now();
-            remark(&format!("{done} of {total} {what} are where they are to be"));
+            remark(&format!("{done} of {total} {what} are in place"));
         }
     };
     (bar, follow)
@@ -74,7 +74,7 @@ fn progress(what: &'static str) -> (ProgressBar, impl FnMut(u64, u64)) {
 
 fn status(node: &mut Peer) -> Result<Value, String> {
     let Reply::Bulk(text) = node.ask(&[b"CAIRN.CLUSTER", b"STATUS"])? else {
-        return Err(format!("{}: it says nothing of its shards", node.place));
+        return Err(format!("{}: it reports no shard status", node.place));
     };
     serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", node.place))
 }
@@ -95,7 +95,7 @@ fn await_spread(node: &mut Peer, count: &str) -> Result<(), String> {
         std::thread::sleep(LOOK);
     }
     bar.finish_and_clear();
-    say("the data are spread");
+    say("resharding is complete");
     Ok(())
 }
 
@@ -131,7 +131,7 @@ fn await_empty(node: &mut Peer, number: &str, name: &str) -> Result<(), String> 
         std::thread::sleep(LOOK);
     }
     bar.finish_and_clear();
-    say(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} takes it out of the cluster"));
+    say(&format!("{name} is empty: CAIRN.RAFT REMOVE {name} removes it from the cluster"));
     Ok(())
 }
 
@@ -156,8 +156,8 @@ fn await_even(node: &mut Peer) -> Result<(), String> {
                 .collect();
             if !silent.is_empty() {
                 return Err(format!(
-                    "{} answers nobody, and replicas wait for it: they are made anew elsewhere once it has been \
-                     away for ten minutes, where there are enough nodes",
+                    "{} is unreachable, and replicas are waiting for it: they are rebuilt \
+                     elsewhere once it has been down for ten minutes, if there are enough nodes",
                     silent.join(", ")
                 ));
             }
@@ -167,7 +167,7 @@ fn await_even(node: &mut Peer) -> Result<(), String> {
         std::thread::sleep(LOOK);
     }
     bar.finish_and_clear();
-    say("each replica is where it is to be");
+    say("all replicas are in place");
     Ok(())
 }
 
@@ -212,7 +212,7 @@ fn text(status: &Value) -> String {
     };
     let _ = writeln!(
         out,
-        "\n{:>5} {:>10} {:>10} {:>6} {:>7}  led by, on",
+        "\n{:>5} {:>10} {:>10} {:>6} {:>7}  leader, replicas",
         "shard", "keys", "holds", "slots", "to come"
     );
     for shard in list("shards") {
@@ -238,7 +238,7 @@ fn text(status: &Value) -> String {
         );
     }
     if list("shards").len() > 1 {
-        out.push_str("\nShard 0 is on all nodes. It keeps users, and where the others are.\n");
+        out.push_str("\nShard 0 is on all nodes. It stores the users and the shard map.\n");
     }
     if let Some(operation) = status["operation"].as_str() {
         let _ = writeln!(out, "An operation on all shards is under way: {operation}.");

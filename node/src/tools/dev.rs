@@ -61,7 +61,7 @@ pub fn dev(args: &DevArgs) -> Result<(), String> {
 pub fn stay_with_dev() -> Result<(), String> {
     let Ok(parent) = std::env::var(DEV_VARIABLE) else { return Ok(()) };
     let set = set_parent_process_death_signal(Some(Signal::TERM));
-    set.map_err(|error| format!("cannot be told when `cairn dev` ends: {error}"))?;
+    set.map_err(|error| format!("cannot watch for the exit of `cairn dev`: {error}"))?;
     match getppid().is_some_and(|pid| pid.to_string() == parent) {
         true => Ok(()),
         false => Err("the `cairn dev` that started this node has ended".to_owned()),
@@ -98,7 +98,7 @@ impl Plan {
             ));
         }
         fs::create_dir_all(&dir)
-            .map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
+            .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         let grows = members == 0
             && ports.len() > 1
             && pool_path(&node_dir(&dir, 0), ShardId::FIRST).exists();
@@ -148,8 +148,8 @@ fn node_dir(dir: &Path, at: usize) -> PathBuf {
 fn check_free(ports: &[u16]) -> Result<(), String> {
     let taken = |port: u16, what: &str, error: std::io::Error| {
         format!(
-            "cannot listen on 127.0.0.1:{port}{what}: {error}; stop what does, or choose another \
-             --port"
+            "cannot listen on 127.0.0.1:{port}{what}: {error}; stop the process that uses it, or \
+             choose another --port"
         )
     };
     for port in ports {
@@ -248,7 +248,7 @@ impl Nodes {
                     if let Some(status) = node.ended() {
                         let words = node.last_words();
                         return Err(format!(
-                            "{} ended at its start ({status}):\n{words}",
+                            "{} exited during startup ({status}):\n{words}",
                             node.name
                         ));
                     }
@@ -264,8 +264,8 @@ impl Nodes {
             }
         }
         say(&match self.0.len() {
-            1 => "a lone node is ready:".to_owned(),
-            n => format!("{n} nodes are one cluster, and each takes every command:"),
+            1 => "a standalone node is ready:".to_owned(),
+            n => format!("a cluster of {n} nodes is ready, and each accepts every command:"),
         });
         for node in &self.0 {
             let pid = node.child.as_ref().map_or(0, Child::id);
@@ -277,10 +277,10 @@ impl Nodes {
             ));
         }
         if let Some(console) = self.0.iter().find_map(DevNode::console) {
-            say(&format!("See how they are: {console}"));
+            say(&format!("Console: {console}"));
         }
         say(&format!(
-            "Try `redis-cli -p {port} set greeting hello`. Ctrl-C stops them; the data stay."
+            "Try `redis-cli -p {port} set greeting hello`. Ctrl-C stops them; the data is kept."
         ));
         Ok(())
     }
@@ -291,13 +291,14 @@ impl Nodes {
             for node in &mut self.0 {
                 if let Some(status) = node.ended() {
                     say(&format!(
-                        "{} ended ({status}); stop with Ctrl-C and run `cairn dev` again to have it back",
+                        "{} exited ({status}); stop with Ctrl-C and run `cairn dev` again to \
+                         restart it",
                         node.name
                     ));
                 }
             }
             if self.0.iter().all(|node| node.child.is_none()) {
-                return Err("all nodes have ended".to_owned());
+                return Err("all nodes have exited".to_owned());
             }
             tokio::select! {
                 _ = end.asked() => return Ok(()),

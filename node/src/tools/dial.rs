@@ -136,8 +136,8 @@ pub(super) fn config(tls: &TlsArgs, is_here: bool) -> Result<ClientConfig, Strin
         }
         None if is_here || tls.insecure => None,
         None => {
-            return Err("give --cacert FILE, the authority of its certificate, or --insecure to \
-                        believe whoever answers"
+            return Err("give --cacert FILE with its CA certificate, or --insecure to skip \
+                        verification"
                 .to_owned());
         }
     };

@@ -31,7 +31,7 @@ use crate::shard::recovery::{other_pools, pool_path, recover_all};
 pub fn export(args: &ExportArgs) -> Result<(), String> {
     let file = &args.file;
     if file.symlink_metadata().is_ok() {
-        return Err(format!("{} is there already: choose another name", file.display()));
+        return Err(format!("{} already exists: choose another name", file.display()));
     }
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let out = Unfinished::create(dir)?;
@@ -55,14 +55,14 @@ fn of_running(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
         (Ok(about), _) => about,
         (Err(_), Some(why)) | (Err(Failed::Other(why)), None) => return Err(why),
         (Err(Failed::Backup(error)), None) => {
-            return Err(format!("the node's data did not come whole: {error}"));
+            return Err(format!("the node's data was not received intact: {error}"));
         }
     };
     let first = open(&pool_path(&scratch.0, ShardId::FIRST))?;
     let others = other_pools(&scratch.0).into_iter().map(|(_, pool)| {
         let store = open(&pool)?;
         let moment = store.pin_snapshot(&moment(&about.id)).map_err(|error| error.to_string())?;
-        moment.ok_or_else(|| format!("{} lacks the moment of the backup", pool.display()))
+        moment.ok_or_else(|| format!("{} lacks the backup's snapshot", pool.display()))
     });
     let others: Vec<Pin> = others.collect::<Result<_, String>>()?;
     // No keys were migrating when the backup was taken.
@@ -83,16 +83,17 @@ fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
         let store = open(&place.pool)?;
         if read_shard_map(&store.view()).is_some() {
             return Err(format!(
-                "{} is a member's of a cluster whose data are spread over several shards: what it has of them is \
-                 of no one moment. Ask a running node, or restore a backup and export that. Should the cluster be \
-                 gone for good, remove {} from a copy of the directory first",
+                "{} belongs to a member of a cluster with several shards, so it is not a \
+                 consistent point-in-time copy. Export from a running node, or restore a backup \
+                 and export that. If the cluster is permanently lost, remove {} from a copy of \
+                 the directory first",
                 dir.display(),
                 identity::FILE
             ));
         }
         if !args.quiet {
             remark(&format!(
-                "{} is a member's of a cluster: written is what it had last committed",
+                "{} belongs to a cluster member: exporting its last checkpoint",
                 dir.display()
             ));
         }
@@ -101,7 +102,7 @@ fn of_stopped(args: &ExportArgs, dir: &Path, out: Unfinished) -> Result<(), Stri
     }
     let recovered = recover_all(dir, Durability::Always, 0)?;
     if let Some(reason) = recovered.iter().find_map(|shard| shard.found.halted.as_ref()) {
-        return Err(format!("{reason}; written would be only what came before"));
+        return Err(format!("{reason}; the export would contain only earlier data"));
     }
     let engines = || recovered.iter().map(|shard| &shard.engine);
     let now_ms = engines().map(|engine| engine.store().clock_ms()).fold(clock::wall_ms(), u64::max);
@@ -147,7 +148,7 @@ fn write(
     let Exported { keys, libraries, .. } = written;
     if !args.quiet {
         remark(&format!(
-            "{keys} keys and {libraries} libraries of functions as of {}, {} in {:.1} s",
+            "{keys} keys and {libraries} function libraries as of {}, {} in {:.1} s",
             utc_text(now_ms),
             human_bytes(bytes),
             start.elapsed().as_secs_f64()
@@ -172,12 +173,13 @@ fn warn(written: &Exported, target: Target) {
         (written.indexes, "indexes are not in the file: define them again with FT.CREATE".into()),
         (
             written.lasting_hashes,
-            "hashes have fields that expire. Redis 7.2 knows no such fields: in the file they stay"
+            "hashes have fields that expire. Redis 7.2 has no field TTLs: in the file they never \
+             expire"
                 .into(),
         ),
         (
             written.tenant_libraries,
-            "libraries of functions belong to tenants: `cairn import` loads them, Redis skips them"
+            "function libraries belong to tenants: `cairn import` loads them, Redis skips them"
                 .into(),
         ),
         (written.documents, "keys are JSON documents: the server needs RedisJSON".into()),
@@ -212,7 +214,7 @@ impl Scratch {
     fn make(dir: &Path) -> Result<Scratch, String> {
         let path = dir.join(format!(".cairn-export-{:016x}", entropy::random_u64()));
         let made = fs::create_dir(&path);
-        made.map_err(|error| format!("cannot make {}: {error}", path.display()))?;
+        made.map_err(|error| format!("cannot create {}: {error}", path.display()))?;
         Ok(Scratch(path))
     }
 }

@@ -38,7 +38,7 @@ impl Files {
         match (std::fs::metadata(&pool), has_log) {
             (Ok(_), _) => Ok(Files { pool, log, has_log, others: other_pools(dir) }),
             (Err(error), _) if error.kind() != ErrorKind::NotFound => {
-                Err(format!("cannot look at {}: {error}", pool.display()))
+                Err(format!("cannot access {}: {error}", pool.display()))
             }
             (Err(_), true) => Err(format!(
                 "{shown} has a log but no pool ({} is missing): restore both from one \
@@ -76,11 +76,11 @@ fn no_directory(dir: &Path, error: &std::io::Error) -> String {
     let shown = dir.display();
     match error.kind() {
         ErrorKind::NotFound => {
-            format!("there is no directory {shown}: name the node's own with --dir")
+            format!("there is not a directory {shown}: name the node's own with --dir")
         }
         ErrorKind::PermissionDenied => {
-            format!("this user may not look into {shown}: run this as the node's user")
+            format!("this user may not read {shown}: run this as the node's user")
         }
-        _ => format!("cannot look at {shown}: {error}"),
+        _ => format!("cannot access {shown}: {error}"),
     }
 }

@@ -138,7 +138,7 @@ impl Probe<'_> {
         };
         match self.args.http_port.and_then(|port| passes_by_http(self.host, port, path).ok()) {
             Some(true) => Ok(()),
-            Some(false) => Err(format!("{place} is not {what}, and to say why it wants {who}")),
+            Some(false) => Err(format!("{place} is not {what}, and reporting the reason requires {who}")),
             None => Err(format!("{place} wants {who}")),
         }
     }
@@ -173,7 +173,7 @@ fn passes_by_http(host: &str, port: u16, path: &str) -> io::Result<bool> {
 fn unready(standing: &str) -> Option<&str> {
     let field = |name: &str| standing.lines().find_map(|line| line.strip_prefix(name));
     match field("unready:") {
-        None if field("raft_voter:") == Some("0") => Some("it is no voter yet: it is being filled"),
+        None if field("raft_voter:") == Some("0") => Some("it is not a voter yet: it is still syncing"),
         why => why.filter(|why| !why.is_empty()),
     }
 }
@@ -232,7 +232,7 @@ mod tests {
             ("raft_voter:0\r\nunready:the disk is full\r\n", Some("the disk is full")),
             // Builds that say only whether they vote.
             ("raft_voter:1\r\n", None),
-            ("raft_voter:0\r\n", Some("it is no voter yet: it is being filled")),
+            ("raft_voter:0\r\n", Some("it is not a voter yet: it is still syncing")),
         ] {
             assert_eq!(unready(standing), why, "{standing}");
         }

@@ -51,13 +51,13 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     if args.accept_loss && !place.has_log && args.dir.join(REPAIRED).is_dir() {
         put_in_place(&args.dir, &place.log)?;
         give_to_owner(&args.dir)?;
-        say("repaired: an earlier repair was interrupted, and is done now; start the node");
+        say("repaired: an earlier repair was interrupted, and is now complete; start the node");
         return Ok(Verdict::Clean);
     }
     let pools = place.pools().into_iter().map(|(shard, path)| Pool::sound(shard, path));
     let pools: Vec<Pool> = pools.collect::<Result<_, String>>()?;
     let Some(wrong) = what_is_wrong(&place, &pools)? else {
-        say("pool and log are sound and belong together: there is nothing to repair");
+        say("pool and log are intact and consistent: there is nothing to repair");
         return Ok(Verdict::Clean);
     };
     say(&format!("problem: {wrong}"));
@@ -76,7 +76,7 @@ pub fn repair(args: &RepairArgs) -> Result<Verdict, String> {
     kept.first().into_iter().for_each(tell_holes);
     let node = owes_nobody(&args.dir, &pools)?;
     if !args.accept_loss {
-        say("nothing was changed. To go on with what can be kept: the same with --accept-loss");
+        say("nothing was changed. To keep what is recoverable, rerun with --accept-loss");
         return Ok(Verdict::Damaged);
     }
     write(&args.dir, kept, node)?;
@@ -112,9 +112,9 @@ fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict
     }
     match verdict {
         Some(Verdict::Clean) => {
-            say("repaired: a running member goes on by itself; start a lone node anew")
+            say("repaired: a running member resumes automatically; restart a standalone node")
         }
-        Some(_) => say("nothing was changed. To go on without it: the same with --accept-loss"),
+        Some(_) => say("nothing was changed. To continue without it, rerun with --accept-loss"),
         None => {}
     }
     Ok(verdict)
@@ -124,7 +124,7 @@ fn give_up_operations(place: &Files, accept_loss: bool) -> Result<Option<Verdict
 fn give_to_owner(dir: &Path) -> Result<(), String> {
     match Owner::of(dir).filter(|_| is_root_here()) {
         Some(owner) => owner.take(dir).map_err(|error| {
-            format!("repaired, but {} cannot be given to its owner: {error}", dir.display())
+            format!("repaired, but cannot set the owner of {}: {error}", dir.display())
         }),
         None => Ok(()),
     }
@@ -145,8 +145,8 @@ impl Pool {
         let report = report.map_err(|error| error.to_string())?;
         if let Some(problem) = report.problems.first() {
             return Err(format!(
-                "the pool {} is damaged too ({problem}): only a log beside sound pools can be repaired; \
-                 restore the directory from a backup",
+                "the pool {} is damaged too ({problem}): a log can be repaired only if its pools \
+                 are intact; restore the directory from a backup",
                 path.display()
             ));
         }
@@ -203,11 +203,11 @@ fn tell(salvage: &Salvage, pool: &Superblock) -> Result<(), String> {
     if last.index > index {
         say(&format!("kept: entries {} to {} of the log", index.next(), last.index));
     }
-    say(&format!("the data are then those of {until}: entry {} of term {}", last.index, last.term));
+    say(&format!("the data will be as of {until}: entry {} of term {}", last.index, last.term));
     if salvage.last_seen > last.index {
         say(&format!(
-            "lost: entries {} to {}, and whatever came behind them: some are missing, and the others \
-             mean nothing without those",
+            "lost: entries {} to {}, and any after them: some are missing, and the others depend \
+             on those",
             last.index.next(),
             salvage.last_seen
         ));
@@ -232,10 +232,10 @@ fn owes_nobody(dir: &Path, pools: &[Pool]) -> Result<NodeId, String> {
         return Ok(node);
     }
     Err(format!(
-        "this is a member of a cluster, and the others count on what it has lost: move {dir} aside and \
-         start the node with an empty --dir; it joins again, and the others fill it. Only when a \
-         majority of them is gone for good, and nobody has more than this one: remove {dir}/node.json, \
-         and repair it then, to start it alone",
+        "this is a member of a cluster, and the others rely on the entries it has lost: move \
+         {dir} aside and start the node with an empty --dir; it joins again, and it resyncs from \
+         its peers. Only when a majority of them is permanently lost, and none has newer data: \
+         remove {dir}/node.json, then repair it and start it standalone",
         dir = dir.display()
     ))
 }
@@ -276,9 +276,9 @@ fn set_aside(dir: &Path, place: &Files) -> Result<String, String> {
     }
     let mut names = (1u32..).map(|number| dir.join(format!("{DAMAGED}-{number}")));
     let to: PathBuf =
-        names.find(|name| !name.exists()).ok_or("no name is free for the damaged log")?;
+        names.find(|name| !name.exists()).ok_or("no unused file name for the corrupt log")?;
     rename(&place.log, &to)?;
-    Ok(format!("The damaged log is in {}: remove it when it is of no more use", to.display()))
+    Ok(format!("The corrupt log is in {}: remove it when it is no longer needed", to.display()))
 }
 
 fn put_in_place(dir: &Path, log: &Path) -> Result<(), String> {

@@ -66,8 +66,8 @@ pub fn restore(args: &RestoreArgs) -> Result<(), String> {
 fn unopened(name: &str, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
-            "{name}: {error}: only its owner may read a backup; give it to this user, or hand it in on \
-             standard input with --from -"
+            "{name}: {error}: only its owner may read a backup; chown it to this user, or pass it \
+             on standard input with --from -"
         ),
         _ => format!("{name}: {error}"),
     }
@@ -102,7 +102,7 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     };
     check_memory(backup.about().live_bytes, limit_bytes)?;
     let owner = Owner::of(dir).filter(|_| is_root_here());
-    fs::create_dir_all(dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
+    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let _lock = LockFile::acquire(dir).map_err(|refusal| refusal.to_string())?;
     claim(dir)?;
     let made = make(backup, args, limit_bytes);
@@ -114,10 +114,11 @@ fn restore_into<R: Read>(backup: &mut BackupReader<R>, args: &RestoreArgs) -> Re
     match owner {
         // The service user could not open files that root created.
         Some(owner) if !owner.is_root() => owner.take(dir).map_err(|error| {
-            format!("{} was restored, and cannot be given to its owner: {error}", dir.display())
+            format!("{} was restored, but its owner cannot be set: {error}", dir.display())
         })?,
         Some(_) if !args.quiet => remark(&format!(
-            "{} belongs to root: if the node runs as another user, give it to that one: chown -R USER {}",
+            "{} belongs to root: if the node runs as another user, change the owner: chown -R \
+             USER {}",
             dir.display(),
             dir.display()
         )),
@@ -133,7 +134,7 @@ fn check_memory(live_bytes: u64, limit_bytes: u64) -> Result<(), String> {
         return Ok(());
     }
     let [live, limit] = [live_bytes, limit_bytes].map(human_bytes);
-    Err(format!("the data take {live}, and --memory is {limit}: give it more"))
+    Err(format!("the data needs {live}, and --memory is {limit}: raise it"))
 }
 
 /// Checks that the directory is empty and marks it as an unfinished restore.
@@ -147,7 +148,7 @@ fn claim(dir: &Path) -> Result<(), String> {
         // Every ext4 root has `lost+found`.
         if ![LOCK_FILE, "lost+found"].iter().any(|own| name == *own) {
             return Err(format!(
-                "{} is not empty, it has {}: a backup is restored into a directory of its own",
+                "{} is not empty, it has {}: restore into an empty directory",
                 dir.display(),
                 name.display()
             ));
@@ -266,7 +267,7 @@ fn in_words(error: &TransferError) -> String {
             human_bytes(*have_bytes)
         ),
         TransferError::Store(StoreError::Corrupt(damage)) => {
-            format!("the backup's pool is not sound, {}: use another backup", damage.what)
+            format!("the backup's pool is corrupt, {}: use another backup", damage.what)
         }
         error => error.to_string(),
     }

@@ -369,7 +369,7 @@ impl MemTransport {
             return Err(unreachable(to, "this node is off the network"));
         }
         if !self.node.peers.lock().contains_key(&to) {
-            return Err(unreachable(to, "it is no peer of this node"));
+            return Err(unreachable(to, "it is not a peer of this node"));
         }
         self.network.node(to).ok_or_else(|| unreachable(to, "nobody is there"))
     }

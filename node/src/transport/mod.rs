@@ -175,7 +175,7 @@ impl fmt::Display for CallError {
         match self {
             Self::Unreachable { to, why } => write!(f, "node {to} cannot be reached: {why}"),
             Self::Broken { to, why } => {
-                write!(f, "connection to node {to} broke while it had a request: {why}")
+                write!(f, "connection to node {to} broke with a request in flight: {why}")
             }
             Self::Timeout { to, after } => {
                 write!(f, "node {to} did not answer within {} ms", after.as_millis())
@@ -183,7 +183,7 @@ impl fmt::Display for CallError {
             Self::Refused { to, refused } => write!(f, "node {to} refused: {}", refused.text),
             Self::Full { to } => write!(f, "too many requests are waiting for node {to}"),
             Self::TooLong { to, why } => write!(f, "not sent to node {to}: {why}"),
-            Self::BadReply { to, why } => write!(f, "node {to} answered what is no reply: {why}"),
+            Self::BadReply { to, why } => write!(f, "node {to} sent an invalid reply: {why}"),
         }
     }
 }

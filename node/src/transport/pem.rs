@@ -44,7 +44,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
             "CERTIFICATE" | "X509 CERTIFICATE" => found.push(parse(block, "CERTIFICATE")?),
             "TRUSTED CERTIFICATE" => {
                 return Err(
-                    "it holds a TRUSTED CERTIFICATE, which only OpenSSL reads: write it anew \
+                    "it holds a TRUSTED CERTIFICATE, which only OpenSSL reads: convert it \
                             with `openssl x509 -in FILE -out FILE.pem`"
                         .to_owned(),
                 );
@@ -65,16 +65,16 @@ pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let key = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY"));
     let key = key.ok_or_else(|| format!("no PEM private key in it{}", but_has(&blocks)))?;
     if key.is_encrypted() {
-        return Err("the key in it is encrypted, and a node has nobody to ask for the password: write it \
-                    without one, with `openssl pkey -in FILE -out FILE.plain`, readable for the node alone; \
-                    that of clients' TLS may have one, which --tls-key-file-pass tells"
+        return Err("the key in it is encrypted, and a node cannot prompt for the password: write \
+                    it without one, with `openssl pkey -in FILE -out FILE.plain`, readable only \
+                    by the node; for the client port's key, you can use --tls-key-file-pass"
             .to_owned());
     }
     match key.label {
         "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => parse(key, key.label),
         label => Err(format!(
-            "the key in it is an {label}, which is no key for TLS: make one with `openssl genpkey \
-             -algorithm ed25519`"
+            "the key in it is an {label}, which is not a TLS key: generate one with `openssl \
+             genpkey -algorithm ed25519`"
         )),
     }
 }
@@ -87,8 +87,9 @@ pub(super) fn key_with(bytes: &[u8], password: &str) -> Result<PrivateKeyDer<'st
     let is_old =
         blocks.iter().any(|block| block.label != "ENCRYPTED PRIVATE KEY" && block.is_encrypted());
     if is_old && !password.is_empty() {
-        return Err("the key in it is encrypted in OpenSSL's old way, which is not read here: write it anew \
-                    with `openssl pkcs8 -topk8 -in FILE -out FILE.pem`, under the same password"
+        return Err("the key in it is encrypted in OpenSSL's legacy format, which is unsupported: \
+                    convert it with `openssl pkcs8 -topk8 -in FILE -out FILE.pem`, using the same \
+                    password"
             .to_owned());
     }
     let Some(encrypted) = encrypted.filter(|_| !password.is_empty()) else { return key(bytes) };
@@ -98,8 +99,9 @@ pub(super) fn key_with(bytes: &[u8], password: &str) -> Result<PrivateKeyDer<'st
         .and_then(|encrypted| encrypted.decrypt(password))
         .map_err(|error| {
             format!(
-                "the key in it is not decrypted by the password that was given ({error}): look at that, \
-                 or write it without one, with `openssl pkey -in FILE -out FILE.plain`"
+                "the key in it cannot be decrypted with the given password ({error}): check the \
+                 password, or write the key without one, with `openssl pkey -in FILE -out \
+                 FILE.plain`"
             )
         })?;
     Ok(PrivatePkcs8KeyDer::from(plain.as_bytes().to_vec()).into())
@@ -115,8 +117,8 @@ fn read(bytes: &[u8]) -> Result<String, String> {
     // DER begins with a sequence and its length, which no text does.
     if let [0x30, 0x80..=0xff, ..] = bytes {
         return Err(
-            "it is no PEM but binary (DER or PKCS #12): write it anew with `openssl x509 -inform \
-                    der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
+            "it is not PEM but binary (DER or PKCS #12): convert it with `openssl x509 \
+                    -inform der`, `openssl pkey -inform der` or `openssl pkcs12 -nodes`"
                 .to_owned(),
         );
     }
@@ -129,12 +131,12 @@ fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
     let (mut found, mut rest) = (Vec::new(), text);
     while let Some(begin) = rest.find(BEGIN) {
         let after = &rest[begin + BEGIN.len()..];
-        let cut_short = || "it is cut short: a BEGIN in it has no END".to_owned();
+        let cut_short = || "it is truncated: a BEGIN in it has no END".to_owned();
         let (label, after) = after.split_once(DASHES).ok_or_else(cut_short)?;
         let (body, after) = after.split_once(END).ok_or_else(cut_short)?;
         let (end, after) = after.split_once(DASHES).ok_or_else(cut_short)?;
         if label != end || body.contains(DASHES) {
-            return Err(format!("it is cut short: BEGIN {label} in it is followed by END {end}"));
+            return Err(format!("it is truncated: BEGIN {label} in it is followed by END {end}"));
         }
         found.push(Block { label, body });
         rest = after;
@@ -192,8 +194,8 @@ mod tests {
         for (text, part) in [
             (String::new(), "no PEM certificate in it"),
             (key_text.clone(), "but PRIVATE KEY"),
-            (cut.clone(), "cut short"),
-            (format!("{a}{cut}{a}"), "cut short"),
+            (cut.clone(), "truncated"),
+            (format!("{a}{cut}{a}"), "truncated"),
             (a.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
             (a.replace("MII", "M!I"), "damaged"),
         ] {
@@ -206,7 +208,7 @@ mod tests {
         for (text, part) in [
             (key_text.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"), "openssl pkey -in"),
             (pkcs1.to_owned(), "openssl pkey -in"),
-            (key_text.replace("PRIVATE KEY", "OPENSSH PRIVATE KEY"), "no key for TLS"),
+            (key_text.replace("PRIVATE KEY", "OPENSSH PRIVATE KEY"), "not a TLS key"),
             (a, "but CERTIFICATE"),
         ] {
             let error = key(text.as_bytes()).expect_err(&text);

@@ -236,16 +236,16 @@ impl Identity {
             |from: UnixTime, to: UnixTime| to.as_secs().saturating_sub(from.as_secs()) / 86_400;
         Some(match self.check(now).err()? {
             rustls::Error::InvalidCertificate(NotValidYetContext { time, not_before }) => format!(
-                "by this machine's clock it is not yet valid, and will be in {} days: set the clock \
-                 right, or have another one issued",
+                "by this machine's clock it is not yet valid, and will be in {} days: correct the \
+                 clock, or have another one issued",
                 days(time, not_before)
             ),
             rustls::Error::InvalidCertificate(ExpiredContext { time, not_after }) => format!(
-                "by this machine's clock it ended {} days ago: have another one issued, or set the \
-                 clock right",
+                "by this machine's clock it expired {} days ago: have another one issued, or \
+                 correct the clock",
                 days(not_after, time)
             ),
-            error => format!("the authorities given do not vouch for it: {error}"),
+            error => format!("it cannot be verified with the given CA certificates: {error}"),
         })
     }
 

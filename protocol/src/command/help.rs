@@ -49,20 +49,20 @@ pub(super) const ACL: &[&str] = &[
 
 pub(super) const BACKUP: &[&str] = &[
     "BEGIN",
-    "    Hold the data of this moment for this connection, and say what they are.",
+    "    Start a point-in-time backup on this connection, and describe it.",
     "NEXT",
-    "    Return the backup's next bytes; null when all of it was returned.",
+    "    Return the backup's next chunk, or null at the end.",
     "END",
-    "    Let go of the data. `cairn backup` does all this.",
+    "    Release the backup. `cairn backup` runs these subcommands for you.",
 ];
 
 pub(super) const CLIENT: &[&str] = &[
     "CACHING (YES|NO)",
     "    Opt the next command in to or out of key tracking.",
     "CAPA <option> [<option> ...]",
-    "    Say what the client can do. Options are:",
+    "    Declare client capabilities. Options are:",
     "    * REDIRECT",
-    "      It follows redirections. There are none: any node takes any command.",
+    "      The client follows redirects. None are sent: any node serves any command.",
     "GETREDIR",
     "    Tell which client receives this connection's invalidations.",
     "GETNAME",
@@ -103,7 +103,7 @@ pub(super) const CLIENT: &[&str] = &[
     "TRACKINGINFO",
     "    Show this connection's tracking settings.",
     "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
-    "    Be told where to go when this node stops.",
+    "    Get notified of where to reconnect when this node stops.",
     "NO-EVICT (ON|OFF)",
     "    Exempt this connection from client eviction, or end that.",
     "NO-TOUCH (ON|OFF)",
@@ -140,13 +140,13 @@ pub(super) const CONFIG: &[&str] = &[
 
 pub(super) const DEBUG: &[&str] = &[
     "DIGEST",
-    "    Return one number for all data: nodes that agree have the same.",
+    "    Return a digest of all data. Consistent replicas have equal digests.",
     "DIGEST-VALUE <key> [<key> ...]",
-    "    Return one number for each value. Equal values have the same.",
+    "    Return a digest of each value. Equal values have equal digests.",
     "ERROR <string>",
     "    Reply with <string> as an error.",
     "LOADAOF, RELOAD",
-    "    Have the medium take all that was written. There is nothing to load.",
+    "    Flush all writes to storage. Nothing is reloaded.",
     "LOG <message>",
     "    Log <message>.",
     "OBJECT <key>",
@@ -219,10 +219,10 @@ pub(super) const CLUSTER: &[&str] = &[
     "SLOTS",
     "    List each slot range with the nodes that serve it.",
     "SLOT-STATS SLOTSRANGE <start slot> <end slot>",
-    "    Return how many keys each of these slots has that the node serves, and what",
-    "    cluster-slot-stats-enabled has it count: cpu-usec, network-bytes-in, network-bytes-out.",
+    "    Return the key count of each of these slots that the node serves, and the metrics in",
+    "    cluster-slot-stats-enabled: cpu-usec, network-bytes-in, network-bytes-out.",
     "SLOT-STATS ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]",
-    "    The same of the slots that have the most of it, or the least.",
+    "    Return the same for the slots that rank highest or lowest by a metric.",
     "SHARDS",
     "    List each shard with its slots and nodes.",
     "LINKS",
@@ -269,7 +269,7 @@ pub(super) const MEMORY: &[&str] = &[
 ];
 
 pub(super) const JSON_DEBUG: &[&str] =
-    &["MEMORY <key> [<path>]", "    Return the bytes that the values at <path> take."];
+    &["MEMORY <key> [<path>]", "    Return the size in bytes of the values at <path>."];
 
 pub(super) const OBJECT: &[&str] = &[
     "ENCODING <key>",
@@ -301,32 +301,30 @@ pub(super) const PUBSUB: &[&str] = &[
 
 pub(super) const RAFT: &[&str] = &[
     "REMOVE <node> [FORCE]",
-    "    Take a member out of the group for good: it counts in no majority \
-any more.",
+    "    Remove a member permanently. It no longer counts towards a quorum.",
     "    FORCE removes one that is down although a shard needs its replica.",
     "STATUS",
-    "    Return how this node stands in its shard's group: who leads, what \
-is agreed.",
+    "    Return this node's Raft state, including the leader and commit index.",
 ];
 
 pub(super) const LAYOUT: &[&str] = &[
     "DRAIN <node>",
-    "    Empty a node: its replicas of shards move to others.",
+    "    Move all shard replicas off a node.",
     "MOVE <shard> <from> <to>",
-    "    Have a replica of a shard on another node.",
+    "    Move a shard's replica to another node.",
     "REPLICAS <count>",
-    "    Have so many replicas of each shard, as far as there are nodes.",
+    "    Set the replication factor, capped at the number of nodes.",
     "SHARDS <count>",
-    "    Spread the data over so many shards, while clients use them.",
+    "    Reshard the data online to this many shards.",
     "STATUS",
-    "    Return how the data lie over shards and nodes, as JSON.",
+    "    Return the placement of shards on nodes, as JSON.",
     "UNDRAIN <node>",
-    "    Let a node have replicas again.",
+    "    Allow replicas on a drained node again.",
 ];
 
 pub(super) const COMMANDLOG: &[&str] = &[
     "GET <count> <type>",
-    "    Return the newest <count> entries of a log, -1 for all. An entry has an id, when it was in",
+    "    Return the newest <count> entries of a log, -1 for all. An entry has an id, a time in",
     "    Unix seconds, the amount, the arguments, the client's address and its name.",
     "    The amount is microseconds for slow, and bytes for large-request and large-reply.",
     "LEN <type>",
@@ -339,13 +337,13 @@ pub(super) const HOTKEYS: &[&str] = &[
     "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
     "      [SLOTS <count> <slot> ...]",
     "    Find the <k> keys (10) that take the most time (CPU), or the most bytes of requests and",
-    "    replies (NET), among one in <ratio> commands, and in these slots if any are named.",
+    "    replies (NET), sampling one in <ratio> commands, and in these slots if any are named.",
     "GET",
-    "    Return what has been found so far.",
+    "    Return the results so far.",
     "STOP",
-    "    End it, and keep what has been found.",
+    "    Stop sampling and keep the results.",
     "RESET",
-    "    Forget what has been found.",
+    "    Discard the results.",
 ];
 
 pub(super) const SLOWLOG: &[&str] = &[
@@ -361,29 +359,29 @@ pub(super) const SLOWLOG: &[&str] = &[
 
 pub(super) const TENANT: &[&str] = &[
     "CREATE <name> [<limit> <value> ...]",
-    "    Make a tenant and return its token. The limits are MAXMEMORY, POLICY,",
+    "    Create a tenant and return its token. The limits are MAXMEMORY, POLICY,",
     "    CONNECTIONS, OPS, CPU, TIMELIMIT, KEEP and BRANCHES.",
     "DELETE <name>",
-    "    Delete the tenant with all that it has.",
+    "    Delete the tenant and all its data.",
     "INFO [<name>]",
-    "    Return the limits and the account of the tenant, or of the caller.",
+    "    Return the limits and usage of the tenant, or of the caller.",
     "LIST <cursor> [COUNT <count>]",
     "    Iterate over the names of the tenants.",
     "RENEW <name> [KEEP]",
-    "    Return a new token. With KEEP the one before it stays valid.",
+    "    Rotate the token. With KEEP the previous one stays valid.",
     "RESUME <name>",
-    "    Let a suspended tenant in again.",
+    "    Resume a suspended tenant.",
     "SET <name> [<limit> <value> ...]",
     "    Change limits.",
     "SUSPEND <name>",
-    "    Close the tenant's connections and refuse new ones. Its data stay.",
+    "    Close the tenant's connections and refuse new ones. Its data is kept.",
 ];
 
 pub(super) const DB: &[&str] = &[
     "ADOPT <db> [IFUNCHANGED]",
-    "    Give the database the keys of the branch <db>, which stays.",
+    "    Replace the database's keys with those of the branch <db>, which is kept.",
     "BRANCH [NAME <branch>] [SNAPSHOT <name>] [TTL <milliseconds>]",
-    "    Make a new database of this one, or of a snapshot. Return its number.",
+    "    Create a branch of this database or of a snapshot. Return its number.",
     "CHANGES <key> (SNAPSHOT <name> | DB <db> | BASE) [LIMIT <offset> <count>]",
     "    [MAXLEN <bytes>]",
     "    Return the old and new values of <key>, by field and member.",
@@ -396,37 +394,35 @@ pub(super) const DB: &[&str] = &[
     "INFO",
     "    Return its size, last use and rules, and its branches.",
     "LIST <cursor> [PREFIX <prefix>] [COUNT <count>]",
-    "    Return a cursor, and some of the databases from 16 on or with a name.",
+    "    Return a cursor and a page of databases that are named, or numbered 16 and up.",
     "MERGE <branch> [OURS | THEIRS] [ALLOWEQUAL] [DRYRUN] [FORGET]",
-    "    Bring the changes of <branch> here, or refuse and name the conflicts.",
+    "    Merge <branch> into this database, or fail and list the conflicts.",
     "NUMBER <name>",
-    "    Return the number by which SELECT reads the snapshot <name>.",
+    "    Return the database number to SELECT to read the snapshot <name>.",
     "ROLLBACK <name>",
-    "    Give the database the keys of the snapshot <name> again.",
+    "    Roll the database back to the snapshot <name>.",
     "SET [RESET] [TTL <milliseconds>] [MAXMEMORY <bytes>] [POLICY <policy>]",
     "    [KEEP <snapshots>] [BRANCHES <branches>] [SCHEDULE <seconds> <count>]",
     "    Set rules. 0 removes one; for BRANCHES, -1 does. RESET removes all.",
     "SNAPSHOT <name> [REPLACE]",
-    "    Keep the database as it is now under <name>.",
+    "    Take a snapshot of the database, called <name>.",
     "SNAPSHOTS",
-    "    Return the snapshots of the database, the newest first.",
+    "    Return the snapshots of the database, newest first.",
 ];
 
 pub(super) const SNAPSHOT: &[&str] = &[
     "CREATE <name>",
-    "    Keep the data of all databases as they are now under <name>.",
+    "    Take a snapshot of all databases, called <name>.",
     "DROP <name>",
-    "    Forget the snapshot <name>; what only it kept is freed in the \
-background.",
+    "    Delete the snapshot <name>. Its space is reclaimed in the background.",
     "INFO [<name>]",
-    "    Return what is known of the snapshot <name>, or of all together: \
-how many,",
-    "    and how many bytes are kept for them alone.",
+    "    Describe the snapshot <name>, or all snapshots: their count,",
+    "    and the bytes that only they retain.",
     "LIST",
-    "    Return the snapshots, the newest first.",
+    "    Return the snapshots, newest first.",
     "ROLLBACK <name> [DROPLATER]",
-    "    Make the data those of the snapshot <name> again, which stays. What was",
-    "    written since is lost. Snapshots that were taken later stand in the way,",
+    "    Roll all data back to the snapshot <name>, which is kept. Everything",
+    "    written since is lost. The command fails if later snapshots exist,",
     "    unless DROPLATER drops them.",
 ];
 

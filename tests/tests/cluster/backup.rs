@@ -82,10 +82,10 @@ fn a_restored_lone_node_does_not_join_the_cluster_it_came_from() {
     let same = cluster.options(0).in_dir(&dir).set("port", &port.to_string());
     let same = same.set("peer-port", &(port + PEERS_ABOVE).to_string());
     let refusal = same.try_start().expect_err("it is told to join").text;
-    assert!(refusal.contains("holds the data of a lone node"), "{refusal}");
+    assert!(refusal.contains("holds the data of a standalone node"), "{refusal}");
     let lone = NodeOptions::new(&dir).set("cluster-secret", SECRET).start();
     assert_eq!(call_ok(lone.address(), &["GET", "key"]).text(), "value");
-    assert!(!lone.log().contains("a cluster's member"), "{}", lone.log());
+    assert!(!lone.log().contains("belongs to a cluster member"), "{}", lone.log());
     assert_eq!(voters(&cluster, 0).len(), 3);
 }
 
@@ -132,7 +132,7 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
         beside.clone().set("join", &own),
     ] {
         let refusal = beside.try_start().expect_err("the original lives").text;
-        assert!(refusal.contains("is a copy of its"), "{refusal}");
+        assert!(refusal.contains("is a copy of that node's"), "{refusal}");
     }
     let known = call_ok(cluster.node((at + 1) % 3).address(), &["CAIRN.RAFT", "STATUS"]);
     assert!(!format!("{known:?}").contains(&own), "{known:?}");
@@ -151,5 +151,5 @@ fn a_copy_beside_the_living_original_takes_nothing_of_its_place() {
     };
     assert!(process::eventually(PATIENCE, is_known), "{}", moved.log());
     let refusal = cluster.options(at).try_start().expect_err("the other lives").text;
-    assert!(refusal.contains("is a copy of its"), "{refusal}");
+    assert!(refusal.contains("is a copy of that node's"), "{refusal}");
 }

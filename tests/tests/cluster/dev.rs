@@ -135,7 +135,7 @@ fn a_node_that_does_not_start_is_shown_with_its_reason() {
     let scratch = Scratch::new(Medium::Memory);
     let said = dev_in_vain(scratch.path(), ports::claim(3), &["--memory", "1"]);
     // All nodes fail, and any may be reported first.
-    let is_named = (1..=3).any(|node| said.contains(&format!("node-{node} ended")));
+    let is_named = (1..=3).any(|node| said.contains(&format!("node-{node} exited")));
     assert!(is_named && said.contains("--memory"), "{said}");
 }
 

@@ -77,7 +77,7 @@ fn certificates_stand_in_the_place_of_a_secret() {
     cluster.kill9(2);
     cluster.wipe(2);
     let refusal = cluster.options(2).try_start().expect_err("it is refused");
-    assert!(refusal.text.contains("certificate with another id"), "{}", refusal.text);
+    assert!(refusal.text.contains("certificate with another ID"), "{}", refusal.text);
 
     let both = cluster.options(2).set("cluster-secret", cairn_tests::cluster::SECRET);
     let refusal = both.try_start().expect_err("it is refused");
@@ -247,7 +247,7 @@ fn who_was_taken_out_says_so() {
     };
     let log = || cluster.node(gone).log();
     assert!(process::eventually(PATIENCE, || is_out(&cluster)), "{}", log());
-    assert!(cluster.node(gone).comes_to_log("was taken out of its cluster"), "{}", log());
+    assert!(cluster.node(gone).comes_to_log("was removed from its cluster"), "{}", log());
     cluster.kill9(gone);
     cluster.up(gone);
     assert!(process::eventually(PATIENCE, || is_out(&cluster)), "{}", cluster.node(gone).log());
@@ -308,7 +308,7 @@ fn nobody_is_taken_out_whom_the_majority_that_stays_needs() {
     std::thread::sleep(Duration::from_millis(1500));
     let mut conn = cluster.node(leader).connect();
     let refused = conn.call(&["CAIRN.RAFT", "REMOVE", &id]).expect("answered").text();
-    assert!(refused.contains("nothing could be agreed on"), "{refused}");
+    assert!(refused.contains("would lose the quorum"), "{refused}");
     call_ok(cluster.node(leader).address(), &["SET", "key", "2"]);
     cluster.up(dead);
     cluster.assert_equal();

@@ -57,12 +57,12 @@ fn a_draft_is_filled_in_place_and_sealed_only_without_writers() {
     let inode = file.metadata().expect("a file").ino();
     drop(file);
     for (words, refusal) in [
-        (&["CAIRN.WRITE", "k", "4", "htsx"][..], "behind the draft"),
-        (&["CAIRN.WRITE", "k", "9223372036854775807", "x"], "behind the draft"),
+        (&["CAIRN.WRITE", "k", "4", "htsx"][..], "past the end of the draft"),
+        (&["CAIRN.WRITE", "k", "9223372036854775807", "x"], "past the end of the draft"),
         (&["CAIRN.WRITE", "other", "0", "x"], "no draft"),
         (&["CAIRN.SEAL", "k", "XX"], "syntax"),
         (&["CAIRN.CREATE", "k", "-1"], "not an integer"),
-        (&["CAIRN.CREATE", &"k".repeat(1025), "1"], "1024 bytes at most"),
+        (&["CAIRN.CREATE", &"k".repeat(1025), "1"], "limited to 1024 bytes"),
     ] {
         assert!(local.call(words).0.contains(refusal), "{words:?}");
     }
@@ -277,7 +277,7 @@ fn a_full_medium_refuses_the_artifact_and_loses_nothing() {
     call_ok(cluster.node(1).address(), &["SET", "a", "2"]);
     let refusal =
         put(&mut connect(&cluster, 1), "old", &content(14)).expect_err("no majority").to_string();
-    assert!(refusal.starts_with("NOREPLICAS 1 of 3") && refusal.contains("no room"), "{refusal}");
+    assert!(refusal.starts_with("NOREPLICAS 1 of 3") && refusal.contains("no space"), "{refusal}");
     assert!(read_ok(cluster.node(1).address(), "old") == Some(content(1)));
     ballast.set_len(0).expect("room again");
     comes_to_have(cluster.node(0), 2);
@@ -351,7 +351,7 @@ fn a_majority_has_the_bytes_at_the_reply_and_damage_is_not_passed_on() {
         .and_then(|file| file.write_all_at(b"rot", 5000))
         .expect("written");
     let (code, said) = check(cluster.options(0).dir());
-    assert!(code == Some(4) && said.contains("other bytes than were sealed"), "{said}");
+    assert!(code == Some(4) && said.contains("content has changed since it was sealed"), "{said}");
     cluster.up_all([0, 2]);
     assert!(eventually(PATIENCE, || is_well(cluster.node(2).address(), &["--ready"])));
     assert_eq!(cluster.node(2).info("artifacts_hot"), "1", "it is ready without the file");

@@ -188,7 +188,7 @@ fn a_restore_that_was_killed_is_no_node_and_can_be_run_again() {
     stuck.wait().expect("it ends");
     for options in [NodeOptions::new(&dir), NodeOptions::new(&dir).set("join", "127.0.0.1:1")] {
         let refusal = options.set("cluster-secret", "x").try_start().expect_err("it is not whole");
-        assert!(refusal.text.contains("did not come to its end"), "{}", refusal.text);
+        assert!(refusal.text.contains("did not finish"), "{}", refusal.text);
     }
     restore(&["--once", "--from", text(&file), "--dir", text(&dir)], &[]).expect("it is restored");
     assert_eq!(ok(&mut NodeOptions::new(&dir).start().connect(), &["DBSIZE"]), "50000");
@@ -224,7 +224,7 @@ fn a_backup_that_is_not_taken_gives_way_to_writers() {
     }
     assert_eq!(ok(&mut conn, &["DBSIZE"]), "50000", "nothing had to go for a backup's sake");
     let over = taker.call(&["CAIRN.BACKUP", "NEXT"]).expect("answered");
-    assert!(over.text().contains("writers needed the room"), "{over:?}");
+    assert!(over.text().contains("writers needed the space"), "{over:?}");
     let none = taker.call(&["CAIRN.BACKUP", "NEXT"]).expect("answered");
     assert!(none.text().contains("CAIRN.BACKUP BEGIN"), "{none:?}");
     restore(&["--check", "--from", text(&back_up(node.address(), scratch.path()))], &[])

@@ -128,7 +128,7 @@ fn find(browser: &mut Browser, selector: &str, text: &str) -> String {
         "[...document.querySelectorAll({selector:?})].find((it) => it.textContent.includes({text:?}))"
     );
     // A list pauses on a slow machine.
-    let go_on = "[...document.querySelectorAll('.more button')].find((it) => it.textContent === 'Search on')?.click()";
+    let go_on = "[...document.querySelectorAll('.more button')].find((it) => it.textContent === 'Continue searching')?.click()";
     browser.until(&format!("{go_on}; !document.querySelector('[aria-busy]') && !!{found}"));
     found
 }

@@ -218,7 +218,7 @@ fn damage_in_what_is_deleted_costs_its_room_and_nothing_else() {
             .output()
             .expect("the cairn binary can be run");
         let said = String::from_utf8_lossy(&check.stdout).into_owned();
-        assert!(said.contains("in use and nothing leads to them: no data is wrong"), "{said}");
+        assert!(said.contains("in use but unreachable: the data is correct"), "{said}");
     }
 }
 
@@ -250,7 +250,7 @@ fn an_expired_key_that_cannot_be_read_stops_neither_writes_nor_expiry() {
         assert_eq!(text(&mut conn, &["SET", "brief", "one", "PX", "1"]), "OK");
         let reclaimed = process::eventually(Duration::from_secs(20), || is_reclaimed("1000"));
         assert!(reclaimed, "{}", node.info("expired_keys"));
-        assert!(node.comes_to_log("expired key cannot be read"), "{}", node.log());
+        assert!(node.comes_to_log("unreadable expired key"), "{}", node.log());
         // A replay does the same.
         let node = node.kill9().start();
         assert_eq!(text(&mut node.connect(), &["SET", "another", "two"]), "OK");

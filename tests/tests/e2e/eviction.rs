@@ -448,7 +448,7 @@ fn who_is_refused_for_snapshots_is_told() {
     // The node's statistics lag slightly.
     assert!(process::eventually(Duration::from_secs(5), || {
         let doctor = text(&mut conn, &["MEMORY", "DOCTOR"]);
-        doctor.starts_with("Snapshots keep ") && doctor.contains("SNAPSHOT DROP")
+        doctor.starts_with("Snapshots retain ") && doctor.contains("SNAPSHOT DROP")
     }));
     assert_eq!(text(&mut conn, &["CAIRN.SNAPSHOT", "DROP", "before"]), "OK");
     assert!(process::eventually(Duration::from_secs(10), || {

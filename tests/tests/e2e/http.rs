@@ -333,7 +333,7 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
         ("commands", "clients", "127.0.0.1"),
         ("memory", "snapshots", "<b>before</b>"),
         ("memory", "holders", "<img src=x"),
-        ("load", "plots", "commands a second"),
+        ("load", "plots", "commands per second"),
     ] {
         browser.evaluate(&format!("location.hash = '/{page}'"));
         browser
@@ -362,7 +362,7 @@ fn the_console_of_any_node_shows_the_cluster_and_a_dead_node() {
     let is_ready = || status(at, "/ready", &[]) == 200;
     assert!(process::eventually(PATIENCE, || !is_ready()), "one of three cannot serve");
     browser
-        .until("document.getElementById('verdict').textContent.endsWith('no majority answers.')");
+        .until("document.getElementById('verdict').textContent.endsWith('no quorum.')");
     browser.until("document.querySelector('.leads') === null");
     assert_eq!(status(at, "/health", &[]), 200);
 }

@@ -25,7 +25,7 @@ fn the_socket_is_private_speaks_as_the_port_and_goes_with_the_node() {
     let (other, taken) = (Scratch::new(Medium::Memory), path.to_str().expect("text"));
     assert!(NodeOptions::new(other.path()).set("unixsocket", taken).try_start().is_err());
     let refused = node.connect().call(&["CAIRN.MAP", "k"]).expect("answered").text();
-    assert!(refused.contains("only the Unix socket can"), "{refused}");
+    assert!(refused.contains("requires the Unix socket"), "{refused}");
     assert_eq!(Local::of(&node).call(&["CONFIG", "SET", "requirepass", "secret"]).0, "+OK");
     let mut stranger = Local(UnixStream::connect(&path).expect("it listens"));
     assert!(stranger.call(&["CAIRN.MAP", "k"]).0.starts_with("-NOAUTH"));

@@ -243,7 +243,7 @@ fn a_file_of_redis_is_imported_with_every_key() {
     add_large(&mut scene.redis.connect());
     let (file, to) = (scene.saved(), scene.to());
     let said = cairn(&["import", text(&file), "--to", &to]).expect("it is imported");
-    assert!(said.contains("1 library of functions"), "{said}");
+    assert!(said.contains("1 function library"), "{said}");
     assert!(assert_same(scene.redis.address(), scene.node.address()) > 30);
     assert_eq!(ask(&mut scene.node.connect(), &["FCALL", "one", "0"]).int(), Some(1));
 
@@ -255,7 +255,7 @@ fn a_file_of_redis_is_imported_with_every_key() {
     ask(&mut conn, &["SET", "long", "mine"]);
     ask(&mut conn, &["DEL", "list"]);
     let said = cairn(&["import", text(&file), "--to", &to, "--keep"]).expect("it is imported");
-    assert!(said.contains("were there already and were kept"), "{said}");
+    assert!(said.contains("already existed and were kept"), "{said}");
     assert_eq!(ask(&mut conn, &["GET", "long"]).text(), "mine");
     assert_eq!(ask(&mut conn, &["LLEN", "list"]).int(), Some(3000));
     cairn(&["import", text(&file), "--to", &to, "--replace", "--quiet"]).expect("it is imported");
@@ -456,13 +456,13 @@ fn move_live(options: &[&str], is_broken_once: bool) {
             threads.spawn(move || write_on(from, seed, is_over))
         });
         let mut moving = Move::start(&scene, &["--until-caught-up"]);
-        moving.wait_for("It follows what is written");
+        moving.wait_for("Now following writes");
         std::thread::sleep(Duration::from_secs(1));
         let mut conn = scene.redis.connect();
         if is_broken_once {
             let killed = ask(&mut conn, &["CLIENT", "KILL", "TYPE", "replica"]);
             assert_eq!(killed.int(), Some(1));
-            moving.wait_for("goes on after");
+            moving.wait_for("resumed after");
             std::thread::sleep(Duration::from_millis(500));
         }
         let paused = Instant::now();
@@ -546,9 +546,9 @@ fn export_from(node: Node) {
     let (host, port) = (node.address().ip().to_string(), node.address().port().to_string());
     let file = there.path().join("dump.rdb");
     let said = cairn(&["export", text(&file), "--host", &host, "--port", &port]).expect("written");
-    assert!(said.contains("1 libraries"), "{said}");
+    assert!(said.contains("1 function libraries"), "{said}");
     let refused = cairn(&["export", text(&file), "--host", &host, "--port", &port]);
-    assert!(refused.expect_err("it is there").contains("there already"));
+    assert!(refused.expect_err("it is there").contains("already exists"));
     assert_eq!(fs::read_dir(there.path()).expect("it is there").count(), 1, "nothing else is left");
     let loaded = redis(there.path(), &[]);
     assert!(assert_same(node.address(), loaded.address()) > 30);

@@ -58,7 +58,7 @@ fn a_new_node_refuses_to_start_where_a_password_was_meant() {
         (0..2).for_each(|_| assert_refused(&options, evidence));
         options.clone().env("CAIRN_ALLOW_UNAUTHENTICATED", "yes").start().stop();
         let upgraded = options.start();
-        assert!(upgraded.comes_to_log("clients get in without a password"), "{evidence}");
+        assert!(upgraded.comes_to_log("clients can connect without a password"), "{evidence}");
     }
 }
 
@@ -155,7 +155,7 @@ fn a_member_with_a_new_disk_and_an_empty_password_lets_nobody_in() {
     cluster.kill9(2);
     cluster.wipe(2);
     let node = without.start();
-    assert!(eventually(PATIENCE, || node.log().contains("lets no client in")), "{}", node.log());
+    assert!(eventually(PATIENCE, || node.log().contains("refuses all clients")), "{}", node.log());
     let mut conn = open(node.address(), Duration::from_secs(1)).expect("it listens");
     let reply = conn.call(&["DBSIZE"]);
     assert!(reply.as_ref().map_or(true, |reply| reply.is_error()), "{reply:?}");

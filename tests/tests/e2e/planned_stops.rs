@@ -222,7 +222,7 @@ fn two_removals_do_not_take_the_majority_of_a_shard() {
     assert!(eventually(PATIENCE, || {
         let refusal = remove(&cluster, asked, &ids[live]);
         assert_ne!(refusal, "OK");
-        refusal.contains("which is no majority")
+        refusal.contains("which is not a majority")
     }));
     // The dead node can be removed at once, and the live one after its shards are re-replicated.
     call_ok(cluster.node(asked).address(), &["CAIRN.RAFT", "REMOVE", &ids[dead]]);

@@ -96,7 +96,7 @@ fn a_refusal_names_the_line_and_no_password() {
         ("appendonly yes requirepass sesame", "stray words"),
         ("appendonly 'yes --requirepass sesame'", "stray words"),
         ("save 60 1 redis.conf", "stray words"),
-        ("user 'default on >sesame'", "no blanks"),
+        ("user 'default on >sesame'", "cannot contain spaces"),
         ("requirepass \"sesame", "quote"),
         ("port 0", "nothing is left to listen on"),
         ("user a on\naclfile users", "move the users"),

@@ -154,7 +154,7 @@ fn localhost_is_served_by_either_name_as_far_as_there_is_one() {
     assert_eq!(bound(&node), "127.0.0.1");
     node.stop();
     let refusal = refused(&options.set("port", &port).set("bind", "127.0.0.1 ::1"));
-    contains_all(&refusal.text, &["[::1]:", "another server has it"]);
+    contains_all(&refusal.text, &["[::1]:", "the port is in use"]);
 }
 
 #[test]

@@ -366,7 +366,7 @@ fn the_moment_of_a_backup_that_did_not_begin_goes_by_itself() {
     ok(&mut conn, &["CAIRN.SNAPSHOT", "CREATE", "wanted"]);
     let name = String::from_utf8(moment(&[7; 16])).expect("text");
     let refused = conn.call(&["CAIRN.SNAPSHOT", "CREATE", &name]).expect("answered");
-    assert!(refused.text().contains("those of backups"), "{refused:?}");
+    assert!(refused.text().contains("reserved for backups"), "{refused:?}");
     let (options, _) = node.stop();
     for shard in 1..3 {
         let pool = scratch.path().join(format!("shard-{shard}.pool"));

@@ -87,7 +87,7 @@ fn a_tenant_is_made_changed_suspended_renewed_and_deleted() {
             ("CAIRN.TENANT CREATE default", "TENANTEXISTS*"),
             ("CAIRN.TENANT CREATE a:b", "ERR a tenant's name*"),
             ("CAIRN.TENANT CREATE x POLICY none", "ERR the POLICY*"),
-            ("CAIRN.TENANT CREATE x OPS", "ERR OPS is a number*"),
+            ("CAIRN.TENANT CREATE x OPS", "ERR OPS must be a number*"),
             ("CAIRN.IN @x SET k v", "NOSUCHDB*"),
             ("CAIRN.TENANT SET x OPS 1", "NOSUCHTENANT*"),
             ("CAIRN.TENANT SET acme MAXMEMORY 2mb", "OK"),

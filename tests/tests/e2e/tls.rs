@@ -181,7 +181,7 @@ fn clients_may_show_certificates_of_version_one_that_an_authority_signed_itself(
         };
         assert_eq!(ping(&ours.join("client")), "PONG\n", "{version}: {}", tls.node.log());
         for (refused, why) in [
-            (strange.join("client"), "its certificate is of no authority"),
+            (strange.join("client"), "its certificate is not signed by a CA"),
             (ours.join("ended"), "certificate expired"),
         ] {
             // The log is rate-limited to one line a second.
@@ -245,7 +245,7 @@ fn a_connection_ends_under_tls_as_without() {
     wrong.stream_mut().sock = socket;
     let start = Instant::now();
     assert!(wrong.call(&["PING"]).is_err() && start.elapsed() < PATIENCE / 2, "nobody told it");
-    assert!(eventually(PATIENCE, || tls.node.log().contains("it speaks TLS to a port without")));
+    assert!(eventually(PATIENCE, || tls.node.log().contains("it speaks TLS to a plaintext port")));
 
     let mut last = tls.connect(None);
     assert_eq!(last.call(&["PING"]).expect("a reply").text(), "PONG");

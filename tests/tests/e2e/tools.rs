@@ -86,9 +86,9 @@ fn a_pool_that_arrived_in_part_is_told_and_harms_nothing() {
     NodeOptions::new(scratch.path()).start().stop();
     assert!(!says(&["check"], scratch.path(), CLEAN, &[]).contains("incoming"));
     fs::write(scratch.path().join("shard-0.pool.incoming"), [1; 8192]).expect("written");
-    let told = ["shard-0.pool.incoming: 8.00K of a peer's pool that has not arrived whole"];
+    let told = ["shard-0.pool.incoming: 8.00K of an incomplete snapshot transfer"];
     says(&["check"], scratch.path(), CLEAN, &told);
-    says(&["inspect"], scratch.path(), CLEAN, &["not yet arrived", "8.00K of a peer's pool, in "]);
+    says(&["inspect"], scratch.path(), CLEAN, &["incomplete transfer", "8.00K of a peer's pool, in "]);
     let text = says(&["inspect", "--json"], scratch.path(), CLEAN, &[]);
     let found: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(found["incoming"]["allocated_bytes"], 8192);
@@ -123,9 +123,9 @@ fn a_deep_check_holds_indexes_against_their_keys() {
         node.stop().0
     };
     let options = send(NodeOptions::new(dir), &[create, "HSET k t red", "CAIRN.SNAPSHOT CREATE s"]);
-    says(&["check", "--deep"], dir, CLEAN, &["indexes: 2 held against their keys"]);
+    says(&["check", "--deep"], dir, CLEAN, &["indexes: 2 checked against their keys"]);
     take_out_of_index(&dir.join("shard-0.pool"), b"k");
-    let told = ["the index 'i' of database 0 lacks 1 of its keys", create, "all keys are whole"];
+    let told = ["the index 'i' of database 0 lacks 1 of its keys", create, "all keys are intact"];
     says(&["check", "--deep"], dir, DAMAGED, &told);
     send(options, &["FT.DROPINDEX i", create]);
     says(&["check", "--deep"], dir, CLEAN, &["clean"]);
@@ -137,7 +137,7 @@ fn take_out_of_index(pool: &Path, key: &[u8]) {
     let (mut store, mut committer, _) = Store::open_file(pool, &kept).expect("it opens");
     let (elements, name) = (store.key(b"ei"), [b"k", key].concat());
     let removed = store.edit(Db(0).derived(), &elements, |edit| edit.remove_named(&name));
-    assert_eq!(removed.expect("sound"), Some(true));
+    assert_eq!(removed.expect("intact"), Some(true));
     let sealed = store.seal().expect("something has changed");
     store.release(committer.commit(sealed).expect("it is committed"));
 }
@@ -160,7 +160,7 @@ fn a_running_node_is_not_checked_and_shows_what_holds_still() {
     fill(&node);
     let pid = node.pid().to_string();
     says(&["check"], scratch.path(), REFUSED, &[&pid, "stop it first"]);
-    let text = says(&["inspect"], scratch.path(), CLEAN, &["runs with pid", &pid, "superblock 1"]);
+    let text = says(&["inspect"], scratch.path(), CLEAN, &["running with pid", &pid, "superblock 1"]);
     assert!(!text.contains("slabs by size class"), "a running node's tree was walked: {text}");
     let (options, status) = node.stop();
     assert!(status.success(), "the node was disturbed");
@@ -185,8 +185,8 @@ fn a_damaged_superblock_is_mended_by_the_next_start() {
     let scratch = filled();
     let pool = scratch.path().join("shard-0.pool");
     flip(&pool, 60);
-    says(&["check"], scratch.path(), MENDABLE, &["superblock 0", "next start", "sound"]);
-    says(&["inspect", "--summary"], scratch.path(), MENDABLE, &["damaged", "the one that counts"]);
+    says(&["check"], scratch.path(), MENDABLE, &["superblock 0", "next start", "intact"]);
+    says(&["inspect", "--summary"], scratch.path(), MENDABLE, &["damaged", ", active"]);
     flip(&pool, (1 << 20) + 60);
     says(&["check"], scratch.path(), DAMAGED, &["both superblocks", "restore"]);
     says(&["inspect"], scratch.path(), DAMAGED, &["damaged"]);

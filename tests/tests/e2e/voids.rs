@@ -278,7 +278,7 @@ fn a_member_that_fails_alone_takes_the_pool_of_another() {
         call_ok(other, &["RPUSH", &key, "next"]);
         await_equal(&cluster);
         assert_eq!(call_ok(other, &["LINDEX", &key, "0"]).text(), "poison");
-        assert!(cluster.node(0).comes_to_log("its pool is taken"));
+        assert!(cluster.node(0).comes_to_log("starting a full sync from it"));
     }
     cluster.assert_equal();
 }
@@ -473,7 +473,7 @@ fn an_entry_is_finished_whole_after_a_pool_has_failed_to_come() {
     let mut conn = open(cluster.node(0).address(), PATIENCE).expect("it listens");
     ["RPUSH l a", "RPUSH l poison", "RPUSH l b"].iter().for_each(|push| conn.queue(&words(push)));
     conn.flush().expect("sent");
-    let has_failed = || cluster.node(0).log().contains("was not taken");
+    let has_failed = || cluster.node(0).log().contains("the full sync from node");
     assert!(eventually(PATIENCE, has_failed));
     // This node may have been the leader in the meantime.
     cluster.kill9(2);

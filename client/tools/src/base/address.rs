@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use cairn_client::Options;
 
 /// The help text of `--url`.
-pub const URL_HELP: &str = "All of that at once: redis://[user:password@]host[:port][,host...][/database], \
-                            rediss:// under TLS, or unix:///path";
+pub const URL_HELP: &str = "Connection URL: \
+                            redis://[user:password@]host[:port][,host...][/database], rediss:// \
+                            over TLS, or unix:///path";
 
 /// Returns the options for `--host` and `--port`.
 pub fn options_for(host: &str, port: u16) -> Options {

@@ -20,8 +20,8 @@ pub fn database(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "give a number, a name or DATABASE/BRANCH. A name has up to {NAME_BYTES_MAX} letters of ASCII, digits \
-         and signs of _-.:@+=, and a database's needs a letter"
+        "give a number, a name or DATABASE/BRANCH. A name has up to {NAME_BYTES_MAX} ASCII \
+         letters, digits and characters from _-.:@+=, and a database's needs a letter"
     ))
 }
 
@@ -32,7 +32,7 @@ pub fn hex(bytes: &[u8]) -> String {
 /// Returns 16 random hex digits. A counter would produce the same id in two branches.
 pub fn random_id() -> Outcome<String> {
     let bytes = generate::<[u8; 8]>(&SystemRandom::new());
-    Ok(hex(&bytes.map_err(|_| "the system gives no random numbers")?.expose()))
+    Ok(hex(&bytes.map_err(|_| "cannot get random numbers from the system")?.expose()))
 }
 
 /// Waits for Ctrl-C.

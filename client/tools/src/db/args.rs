@@ -7,10 +7,10 @@ const EXAMPLES: &str = "\
 A database is a name or a number, and a branch is DATABASE/BRANCH or its number.
 
 Examples:
-  cairn db list user:                 the databases whose names begin so
+  cairn db list user:                 list databases with this prefix
   cairn db branch ada run1            a branch, which clients select as ada/run1
   cairn db diff ada/run1              what it has changed
-  cairn db merge ada/run1 --forget    bring that into ada";
+  cairn db merge ada/run1 --forget    merge it into ada";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = with_program_name(EXAMPLES))]

@@ -117,7 +117,7 @@ async fn merge(client: &Client, args: MergeArgs, as_json: bool) -> Outcome {
     let about = history::info(&client.database(&*branch)).await?;
     let (Some(origin), Some(db)) = (about["merges_into"].as_u64(), about["db"].as_u64()) else {
         return Err(
-            format!("{branch} is no branch, or its origin is gone: give DATABASE/BRANCH").into()
+            format!("{branch} is not a branch, or its origin is gone: give DATABASE/BRANCH").into()
         );
     };
     let origin = client.database(origin);

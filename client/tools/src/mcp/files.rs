@@ -108,7 +108,7 @@ impl Files<'_> {
 
     async fn text(&self, key: &str) -> Outcome<Option<String>> {
         let text = self.db.get(key).await?.map(String::from_utf8).transpose();
-        Ok(text.map_err(|_| "the file is no text in UTF-8: it can only be deleted")?)
+        Ok(text.map_err(|_| "the file is not UTF-8 text: it can only be deleted")?)
     }
 
     /// Updates a file with compare-and-set, running `edit` again after a concurrent write.
@@ -122,7 +122,7 @@ impl Files<'_> {
             let old = self.text(&key).await?;
             let new = edit(old.as_deref())?;
             if new.len() > TEXT_BYTES_MAX {
-                return Err(format!("a file has up to {TEXT_BYTES_MAX} bytes: divide it").into());
+                return Err(format!("a file is limited to {TEXT_BYTES_MAX} bytes: split it").into());
             }
             let set =
                 Cmd::new("SET").args([&key, &new]).arg(if old.is_some() { "IFEQ" } else { "NX" });

@@ -131,7 +131,7 @@ fn token(file: Option<&Path>) -> Outcome<Option<Digest>> {
     if token.len() < TOKEN_BYTES_MIN || !token.iter().all(u8::is_ascii_graphic) {
         let advice = "`openssl rand -hex 32` makes one";
         return Err(format!(
-            "a token has at least {TOKEN_BYTES_MIN} visible characters of ASCII: {advice}"
+            "a token needs at least {TOKEN_BYTES_MIN} visible ASCII characters: {advice}"
         )
         .into());
     }

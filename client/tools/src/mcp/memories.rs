@@ -58,7 +58,7 @@ pub async fn recall(
         Page::of(found.documents.iter().map(memory)).finish("memories", offset, has_more);
     result["total"] = json!(found.total);
     if index["indexing"].as_f64().is_some_and(|it| it > 0.0) {
-        result["note"] = json!("the index is still being filled: ask again in a moment");
+        result["note"] = json!("the index is still being built: retry shortly");
     } else if query.is_some() && any.is_empty() {
         result["note"] = json!("the query has no words, so these are the newest memories");
     }

@@ -40,7 +40,8 @@ impl Server {
     fn branch(&self, name: &str) -> Outcome<Client> {
         if !is_of_branch(name.as_bytes()) {
             return Err(format!(
-                "a branch's name has 1 to {NAME_BYTES_MAX} letters, digits and signs of _-.:@+="
+                "a branch's name has 1 to {NAME_BYTES_MAX} letters, digits and characters from \
+                 _-.:@+="
             )
             .into());
         }

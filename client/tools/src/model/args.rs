@@ -9,7 +9,7 @@ const EXAMPLES: &str = "\
 Examples:
   cairn model push tiny v2 ./checkpoint    store a directory beside the current version
   cairn model switch tiny v2               all readers get it from now on
-  cairn model rollback tiny                go back to the version before";
+  cairn model rollback tiny                go back to the previous version";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = with_program_name(EXAMPLES))]

@@ -49,7 +49,7 @@ impl Catalog {
 
     pub fn whole(&self, version: &str) -> Outcome<&Entry> {
         let why = || {
-            format!("'{version}' is not whole: wait for its push, or drop it if that died").into()
+            format!("'{version}' is incomplete: wait for its push, or drop it if the push failed").into()
         };
         Some(self.entry(version)?).filter(|entry| entry.is_whole).ok_or_else(why)
     }

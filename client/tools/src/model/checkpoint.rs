@@ -21,7 +21,7 @@ struct Index {
 pub fn check(path: &Path) -> Outcome {
     let mut first = [0; LFS_POINTER.len()];
     if File::open(path)?.read_exact(&mut first).is_ok() && first == LFS_POINTER {
-        return Err("it is only a pointer of Git LFS: run `git lfs pull`, or remove it".into());
+        return Err("it is only a Git LFS pointer: run `git lfs pull`, or remove it".into());
     }
     if path.to_string_lossy().ends_with(".index.json")
         && let Ok(index) = serde_json::from_slice::<Index>(&fs::read(path)?)

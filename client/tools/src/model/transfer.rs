@@ -124,7 +124,7 @@ async fn download(model: &Model<'_>, entry: &Entry, dir: &Path) -> Outcome<u64> 
             return Err(format!("the file '{name}' would lie outside of the directory").into());
         }
         let artifact = model.client.artifact(model.file_key(entry, name)).await?;
-        let gone = || format!("the file '{name}' was deleted or evicted: push the version anew");
+        let gone = || format!("the file '{name}' was deleted or evicted: push the version again");
         let (artifact, path) = (artifact.ok_or_else(gone)?, dir.join(name));
         fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(|why| at(&path, why))?;
         artifact.copy_to(File::create_new(&path).await.map_err(|why| at(&path, why))?).await?;

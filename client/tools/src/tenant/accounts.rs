@@ -40,14 +40,14 @@ pub async fn summed(client: &Client, options: &Options, name: &str) -> Outcome<J
     for (address, outcome) in asking.join_all().await {
         match outcome {
             Ok((run_id, account)) => drop(others.insert(run_id, account)),
-            Err(error) => warn(&format!("no account from {address}: {error}")),
+            Err(error) => warn(&format!("cannot get usage from {address}: {error}")),
         }
     }
     others.remove(&run_id);
     others.values().for_each(|account| add(&mut sum, account));
     let (counted, all) = (1 + others.len(), members.len());
     if counted < all {
-        warn(&format!("the sums are of {counted} of {all} nodes; --url can name them all"));
+        warn(&format!("the totals cover {counted} of {all} nodes; --url can name them all"));
     }
     sum["nodes_counted"] = json!(counted);
     Ok(sum)

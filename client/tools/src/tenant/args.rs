@@ -10,9 +10,9 @@ use crate::base::program::with_program_name;
 const EXAMPLES: &str = "\
 Examples:
   cairn tenant create acme                   prints the URL of a new tenant
-  cairn tenant set acme --maxmemory 256mb    the other limits stay
-  cairn tenant info acme                     its limits, and what it has used
-  cairn tenant renew acme --keep-old         a second token, while programs change to it";
+  cairn tenant set acme --maxmemory 256mb    other limits are unchanged
+  cairn tenant info acme                     show its limits and usage
+  cairn tenant renew acme --keep-old         rotate the token; the old one stays valid";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = with_program_name(EXAMPLES))]
@@ -66,7 +66,7 @@ pub enum Order {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Limits (0 lifts one)")]
+#[command(next_help_heading = "Limits (0 removes a limit)")]
 pub struct Limits {
     /// Memory quota, such as 256mb
     #[arg(long, value_name = "BYTES", value_parser = bytes)]

@@ -298,7 +298,7 @@ fn who_waits_says_for_whom_and_what_is_in_the_way() {
     assert!(two.addresses().contains("b:3"), "it is asked where it says that it is");
     two.note_unmet("b:3", "nobody answers".to_owned());
     let said = two.why_not();
-    assert!(said.contains("b:3: nobody answers (node 2 says that it is there"), "{said}");
+    assert!(said.contains("b:3: nobody answers (node 2 advertises that address"), "{said}");
     assert!(said.contains("--advertise") && said.contains("10000 above"), "{said}");
     hear(&two, 2, "b:2", "b:2", 2);
     assert_eq!(two.progress(), "waiting for the others: 2 of 2 nodes have met at a:1, b:2");
@@ -308,5 +308,5 @@ fn who_waits_says_for_whom_and_what_is_in_the_way() {
     assert!(said.contains("c:3 was started with --expect 3, this node with 2"), "{said}");
     two.around.lock().begin_round(SILENT);
     let said = two.why_not();
-    assert!(said.contains("b:2 does not find this node at a:1"), "{said}");
+    assert!(said.contains("b:2 cannot reach this node at a:1"), "{said}");
 }

@@ -94,7 +94,7 @@ impl Keeper {
         // Should this fail, the shards drop it by themselves.
         let dropped = self.operate(Action::Drop(moment(&id))).await;
         if let (Ok(_), Err(why)) = (&begun, dropped) {
-            tracing::warn!("the moment of a backup holds room for a while: {why}");
+            tracing::warn!("a backup's snapshot is temporarily retaining space: {why}");
         }
         let mut parts = begun?;
         let sum = |of: fn(&BackupAbout) -> u64| parts.iter().map(|part| of(&part.about)).sum();
@@ -127,7 +127,7 @@ impl Keeper {
         let upto = first.find_acknowledged().await?;
         let replica = Arc::clone(first.replica());
         let backup = replica.begin_backup(id, Holds::Upto(upto)).await?;
-        let map = self.kept_map().ok_or("there is no map of the shards")?;
+        let map = self.kept_map().ok_or("there is no shard map")?;
         let others = map.shards.iter();
         let others = others.map(|(shard, placed)| self.begin_part(*shard, &placed.nodes, id));
         let others = join_all(others).await;
@@ -163,7 +163,7 @@ impl Keeper {
                 let about = about.as_deref().and_then(|about| about.first_chunk());
                 let about = about.map(|about: &[u8; header::LEN]| BackupAbout::decode(about));
                 let about = about.unwrap_or(Err(BackupError::Other));
-                about.map_err(|error| format!("node {node} answers no backup: {error}"))
+                about.map_err(|error| format!("node {node} sent an invalid backup reply: {error}"))
             });
             match about {
                 Ok(about) => return Ok(Part::new(shard, about, place)),
@@ -214,7 +214,7 @@ impl BackupSource {
                     return Ok(None);
                 }
                 let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
-                return piece.map_err(|_| "it failed inside; see the server's log")?;
+                return piece.map_err(|_| "internal error; see the server's log")?;
             }
         };
         let deadline = match step {
@@ -227,7 +227,7 @@ impl BackupSource {
             Reply::Forward(Forwarded::Done { count, flags, payload }) if flags & BACKUP != 0 => {
                 Ok((count > 0).then(|| payload.to_vec()))
             }
-            _ => Err(format!("node {to} has yet to be upgraded")),
+            _ => Err(format!("node {to} has not been upgraded yet")),
         }
     }
 }

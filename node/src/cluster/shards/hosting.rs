@@ -203,7 +203,7 @@ impl Keeper {
         let is_seed = placed.seed == Some(self.shards.node());
         // Opening a pool takes some milliseconds, in which this thread's other tasks wait.
         if let Err(why) = self.begin(shard, is_seed) {
-            tracing::error!("this node has no replica of shard {shard}, and should: {why}");
+            tracing::error!("cannot host the assigned replica of shard {shard}: {why}");
             self.rest(AGAIN).await;
         }
     }

@@ -121,7 +121,8 @@ pub(super) fn take_back(map: &mut ShardMap, seen: &Seen) -> Vec<String> {
         {
             exchange(placed, Some(lost), stays);
             lines.push(format!(
-                "node {lost} does not answer: the change of the replicas of shard {shard} goes on without it"
+                "node {lost} does not answer: the membership change of shard {shard} continues \
+                 without it"
             ));
         }
     }

@@ -51,8 +51,9 @@ impl Keeper {
                         "start the nodes that are down, or move its replicas first with CAIRN.CLUSTER DRAIN {node}"
                     ),
                     _ => format!(
-                        "start the nodes that are down. If this one is gone for good, CAIRN.RAFT REMOVE {node} FORCE \
-                         removes it, and the shard may never be served again"
+                        "start the nodes that are down. If this one is permanently lost, \
+                         CAIRN.RAFT REMOVE {node} FORCE removes it, and the shard may never be \
+                         served again"
                     ),
                 };
                 return Err(format!("{why}: {remedy}"));

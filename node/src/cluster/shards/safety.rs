@@ -30,7 +30,8 @@ impl Group {
             Some(format!("shard {shard} has no leader"))
         } else if left <= voters.len() / 2 {
             Some(format!(
-                "without node {node}, shard {shard} has {left} of {} replicas up and current, which is no majority",
+                "without node {node}, shard {shard} has {left} of {} replicas up and current, \
+                 which is not a majority",
                 voters.len()
             ))
         } else {

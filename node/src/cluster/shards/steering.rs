@@ -111,7 +111,7 @@ impl Keeper {
             }
             match self.agree(map).await {
                 Ok(()) => lines.iter().for_each(|line| tracing::warn!("{line}")),
-                Err(why) => tracing::debug!("the map of the shards stays as it is: {why}"),
+                Err(why) => tracing::debug!("the shard map was not updated: {why}"),
             }
         }
     }
@@ -154,7 +154,7 @@ impl Keeper {
                 self.follow_map();
                 Ok(())
             }
-            b":0\r\n" => Err("another node steers by now: try again".to_owned()),
+            b":0\r\n" => Err("this node is no longer the cluster's coordinator: try again".to_owned()),
             b"" => {
                 Err("the first shard has not answered: the change may have been made".to_owned())
             }
@@ -212,8 +212,8 @@ impl Keeper {
         let start = self.now();
         while self.peers.is_some() && !self.knows_all() {
             if self.now() - start > KNOWN_WITHIN {
-                return Err("some nodes have not said for a moment how they stand: try again once CAIRN.CLUSTER \
-                            STATUS shows all that are there"
+                return Err("some nodes have not reported their status recently: try again once \
+                            CAIRN.CLUSTER STATUS shows all running nodes"
                     .to_owned());
             }
             self.rest(LOOK).await;
@@ -271,7 +271,8 @@ impl Keeper {
                     Ok(Some(answer)) => return answer,
                     Err(error) if error.may_be_executed() => {
                         return Err(format!(
-                            "{error}: it may have been done all the same, so look before you try again"
+                            "{error}: the change may still have been applied, so check before you \
+                             try again"
                         ));
                     }
                     _ => {}
@@ -279,7 +280,7 @@ impl Keeper {
             }
             self.rest(LOOK).await;
         }
-        Err("nobody leads the cluster: a majority of its nodes cannot be reached".to_owned())
+        Err("the cluster has no leader: a majority of its nodes cannot be reached".to_owned())
     }
 
     /// Sends an encoded command to the coordinator and returns its answer, if any.
@@ -298,7 +299,7 @@ impl Keeper {
                 Some(if count == 0 { Ok(text) } else { Err(text) })
             }
             Reply::Forward(Forwarded::Done { .. }) => {
-                Some(Err(format!("node {to} has yet to be upgraded")))
+                Some(Err(format!("node {to} has not been upgraded yet")))
             }
             _ => None,
         })
@@ -343,14 +344,14 @@ impl Keeper {
             Order::Remove(node) => return self.remove_checked(node).await,
             Order::Shards(count) => self.spread(&mut map, count),
             _ if map.shards.is_empty() => {
-                Err("the data are in one shard, of which each node has a replica: spread them first, with \
+                Err("the data is in one shard, replicated on every node: reshard it first with \
                      CAIRN.CLUSTER SHARDS"
                     .to_owned())
             }
-            Order::Replicas(0) => Err("a shard has one replica at least".to_owned()),
+            Order::Replicas(0) => Err("a shard needs at least one replica".to_owned()),
             Order::Replicas(count) => {
                 map.replicas = count;
-                Ok(format!("each shard is to have {count} replicas, as far as there are nodes"))
+                Ok(format!("replication factor set to {count}, capped at the number of nodes"))
             }
             Order::Drain(node, is_draining) => self.drain(&mut map, node, is_draining),
             Order::Move(shard, from, to) => self.move_replica(&mut map, shard, from, to),
@@ -360,7 +361,7 @@ impl Keeper {
 
     async fn hand_over(&self) -> Result<String, String> {
         match self.switch_over().await {
-            true => Ok("another node leads".to_owned()),
+            true => Ok("another node is the leader".to_owned()),
             false => Err("no other node took over: see CAIRN.RAFT STATUS".to_owned()),
         }
     }
@@ -370,22 +371,22 @@ impl Keeper {
         let first = self.shards.first().replica();
         if count <= there || count < 2 {
             return Err(match there {
-                0 => "the data are in one shard: give 2 or more".to_owned(),
-                _ => format!("there are {there} shards, and there can only be more"),
+                0 => "the data is already in one shard: give 2 or more".to_owned(),
+                _ => format!("there are {there} shards, and the count can only be increased"),
             });
         }
         if count > SHARDS_MAX {
             return Err(format!("there can be {SHARDS_MAX} shards at most"));
         }
         if !first.takes_version(2) {
-            return Err("other nodes have yet to be upgraded".to_owned());
+            return Err("other nodes have not been upgraded yet".to_owned());
         }
         let has_some =
             |shard: &ShardId| self.standings.led(*shard).is_some_and(|(_, led)| led.snapshots > 0);
         let first_has_none = first.read().store().snapshots().is_ok_and(|all| all.is_empty());
         if !first_has_none || map.shards.keys().any(has_some) {
             return Err(
-                "there are snapshots, which hold keys where they are: drop them first".to_owned()
+                "there are snapshots, which block key migration: drop them first".to_owned()
             );
         }
         let places = match self.peers {
@@ -393,10 +394,10 @@ impl Keeper {
             Some(_) => place(&self.seen(map).situation(map), count - there),
         };
         if places.iter().any(Vec::is_empty) {
-            return Err("no node is there that could take a shard".to_owned());
+            return Err("no node is available to host a shard".to_owned());
         }
         plan::add_shards(map, places);
-        Ok(format!("the data are being spread over {count} shards"))
+        Ok(format!("resharding to {count} shards"))
     }
 
     fn drain(&self, map: &mut ShardMap, node: NodeId, is_draining: bool) -> Result<String, String> {
@@ -406,8 +407,8 @@ impl Keeper {
         }
         if !is_draining {
             return match map.draining.remove(&node) {
-                true => Ok(format!("node {node} takes replicas again")),
-                false => Err(format!("node {node} is not being emptied")),
+                true => Ok(format!("node {node} accepts replicas again")),
+                false => Err(format!("node {node} is not being drained")),
             };
         }
         let stays =
@@ -421,7 +422,7 @@ impl Keeper {
             ));
         }
         map.draining.insert(node);
-        Ok(format!("node {node} is being emptied"))
+        Ok(format!("node {node} is being drained"))
     }
 
     fn move_replica(
@@ -441,13 +442,13 @@ impl Keeper {
             return Err(format!("node {to} has a replica of shard {shard} already"));
         }
         if situation.nodes.get(&to).is_none_or(|node| node.state != NodeState::There) {
-            return Err(format!("node {to} is not there, or is being emptied"));
+            return Err(format!("node {to} is unavailable, or is being drained"));
         }
         if situation.shards.get(&shard).is_some_and(|replicas| replicas.is_changing) {
             return Err(format!("the replicas of shard {shard} are changing already: try again"));
         }
         plan::exchange(placed, Some(from), Some(to));
-        Ok(format!("a replica of shard {shard} goes from node {from} to node {to}"))
+        Ok(format!("moving a replica of shard {shard} from node {from} to node {to}"))
     }
 }
 

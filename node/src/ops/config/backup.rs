@@ -41,23 +41,23 @@ pub struct RestoreArgs {
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   cairn backup --to /backups                          a file with the date in its name
-  cairn backup --to - | zstd > cairn.backup.zst       a stream, for whatever takes one
+  cairn backup --to - | zstd > cairn.backup.zst       stream it to another program
   cairn backup --to - | aws s3 cp - s3://bucket/cairn.backup
 
-The name of the file is printed when it is whole. Exit codes: 0 it is whole; 1 there is none, the
-text says why; 2 wrong usage.";
+The name of the file is printed on success. Exit codes: 0 success; 1 no backup written, the
+message says why; 2 usage error.";
 
 const RESTORE_EXAMPLES: &str = "\
 Examples:
   cairn restore --from /backups/cairn-20260131T040000Z.backup --dir ./cairn-data
   zstd -d < cairn.backup.zst | cairn restore --from - --dir ./cairn-data
-  cairn restore --from cairn.backup --check           read it, and write nothing
+  cairn restore --from cairn.backup --check           verify only
 
-Exit codes: 0 done; 1 not done, and --dir is as it was; 2 wrong usage.";
+Exit codes: 0 success; 1 failure, and --dir is unchanged; 2 usage error.";
 
 pub(super) fn backup_command(node: impl IntoIterator<Item = Arg>) -> Command {
     Command::new("backup")
-        .about("Take a backup of a running node or cluster, as of one moment")
+        .about("Take a point-in-time backup of a running node or cluster")
         .after_help(BACKUP_EXAMPLES)
         .args(node)
         .arg(
@@ -67,7 +67,7 @@ pub(super) fn backup_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .env("CAIRN_BACKUP_TO")
                 .required(true)
                 .value_parser(values::path)
-                .help("The directory that gets the file, or - for standard output"),
+                .help("Destination directory, or - for standard output"),
         )
         .arg(quiet())
 }
@@ -75,7 +75,7 @@ pub(super) fn backup_command(node: impl IntoIterator<Item = Arg>) -> Command {
 pub(super) fn restore_command(dir: Arg) -> Command {
     let flag = |name, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     Command::new("restore")
-        .about("Make the directory of a new node of a backup")
+        .about("Restore a backup into a new node's data directory")
         .after_help(RESTORE_EXAMPLES)
         .arg(
             Arg::new("from")
@@ -86,7 +86,7 @@ pub(super) fn restore_command(dir: Arg) -> Command {
                 .value_parser(values::path)
                 .help("The backup, or - for standard input"),
         )
-        .arg(dir.help("The new node's directory, which must be empty or not there"))
+        .arg(dir.help("The new node's directory, which must be empty or absent"))
         .arg(
             Arg::new("memory")
                 .long("memory")
@@ -94,19 +94,20 @@ pub(super) fn restore_command(dir: Arg) -> Command {
                 .env_if_set("CAIRN_MEMORY")
                 // Accept the same values as the server, which may share the variable.
                 .value_parser(|text: &str| or_auto(text, memory_value))
-                .help("Refuse what does not fit in so much [default: what the old node could take]"),
+                .help("Fail if the data exceeds this size [default: the original node's limit]"),
         )
         .arg(flag(
             "new-cluster",
-            "Make it the first member of a new cluster, which others --join; without it a lone node",
+            "Restore as the first member of a new cluster, which others --join, instead of a \
+             standalone node",
         ))
-        .arg(flag("once", "Do nothing if --dir has a node already: for starts that are repeated"))
-        .arg(flag("check", "Read the backup to its end, verify it, and write nothing"))
+        .arg(flag("once", "Do nothing if --dir already holds a node, for idempotent startup scripts"))
+        .arg(flag("check", "Verify the whole backup without writing anything"))
         .arg(quiet())
 }
 
 fn quiet() -> Arg {
-    let help = "Show no progress, and say nothing but errors";
+    let help = "Print only errors";
     Arg::new("quiet").long("quiet").short('q').action(ArgAction::SetTrue).help(help)
 }
 

@@ -34,7 +34,8 @@ pub struct CallArgs {
 pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<CallArgs, clap::Error> {
     let flag = |name| Arg::new(name).action(ArgAction::SetTrue);
     let mut command = Command::new("redis-cli")
-        .about("Cairn's stand-in for redis-cli: sends a command, or those of standard input, and prints the replies")
+        .about("A minimal redis-cli: sends a command, or commands from standard input, and prints \
+               the replies")
         .version(versions::text())
         .disable_help_flag(true)
         .arg(Arg::new("help").long("help").action(ArgAction::Help))
@@ -45,7 +46,7 @@ pub(super) fn call_args(args: impl IntoIterator<Item = OsString>) -> Result<Call
         .arg(flag("input").short('x').help("Read the last argument from standard input"))
         .arg(flag("scan").long("scan").help("List the keys"))
         .arg(Arg::new("pattern").long("pattern").default_value("*").help("Only these keys"))
-        .arg(flag("cluster").short('c').help("Not needed: every node answers for all keys"))
+        .arg(flag("cluster").short('c').help("Ignored: every node serves all keys"))
         .arg(Arg::new("db").short('n'))
         .arg(Arg::new("user").long("user"))
         .arg(

@@ -109,14 +109,14 @@ pub enum CommandLineError {
     Config(ConfigError),
 }
 
-const ABOUT: &str = "Cairn: a Redis-compatible key-value server whose data lives in persistent \
-memory.\nA node restarts with all that it holds, and answers a write when it is durable.";
+const ABOUT: &str = "Cairn: a Redis-compatible key-value server whose data lives in persistent memory.\nA node \
+restarts with all its data, and acknowledges a write once it is durable.";
 
 const AFTER: &str = "\
 Bytes take units: k, m, g, t (powers of 1000) and kb, mb, gb, tb or Ki, Mi, Gi, Ti (powers of 1024).
 Every option is also an environment variable (in brackets above) and a key of the TOML file given
-with --config. A flag wins over the environment, that over the file, that over the default.
-Redis's flags and a redis.conf are taken, too. A redis.conf wins over the environment.
+with --config. Precedence, highest first: flag, environment, file, default.
+Redis's flags and a redis.conf are also accepted. A redis.conf overrides the environment.
 
 Examples:
   cairn                                       a node on 127.0.0.1:6379, data in ./cairn-data
@@ -124,29 +124,29 @@ Examples:
   cairn --bind 0.0.0.0 --config cairn.toml    all interfaces; the password in the file
   cairn redis.conf --maxmemory 1gb            options as redis-server takes them
   cairn check --dir ./cairn-data --deep       verify a stopped node's pool, every checksum
-  cairn inspect --dir ./cairn-data            what a pool and a log are made of
-  cairn repair --dir ./cairn-data             what can be kept of a log that a start refuses
+  cairn inspect --dir ./cairn-data            show the structure of a pool and a log
+  cairn repair --dir ./cairn-data             show what is recoverable from a corrupt log
   cairn health --port 6379                    exit code 0 when the node answers PING
   cairn dev --nodes 3                         a cluster on this machine, until Ctrl-C
-  cairn backup --to /backups                  one moment of a running node or cluster, in a file
-  cairn restore --from FILE --dir ./new-data  a new node of it
-  cairn import redis://10.0.0.9:6379          data out of Redis or Valkey, or a dump.rdb
-  cairn export dump.rdb                       data for Redis or Valkey
-  cairn tenant create acme                    the URL of a server within this one
+  cairn backup --to /backups                  back up a running node or cluster
+  cairn restore --from FILE --dir ./new-data  create a node from a backup
+  cairn import redis://10.0.0.9:6379          import from Redis, Valkey or a dump.rdb
+  cairn export dump.rdb                       export for Redis or Valkey
+  cairn tenant create acme                    create a tenant and print its URL
   cairn db diff ada/run1                      what a branch has changed
   cairn model push tiny v2 ./checkpoint       a new version of a model
   cairn mcp --db ada                          memories and files for an agent
 
-Signals: SIGTERM and SIGINT finish what was accepted, commit, and exit with 0. SIGHUP does nothing.";
+Signals: SIGTERM and SIGINT finish accepted commands, checkpoint, and exit with 0. SIGHUP does nothing.";
 
 const CONFIG_VARIABLE: &str = "CAIRN_CONFIG";
 /// Environment variable that passes the pid of `cairn dev` to the nodes it starts.
 pub const DEV_VARIABLE: &str = "CAIRN_DEV_PID";
 
 const EXIT_CODES: &str = "\
-Exit codes, as fsck's: 0 clean; 1 nothing is lost and the next start mends it; 4 damaged; 8 could
-not be looked at (no pool, a running node, a newer format); 2 wrong usage.
-Nothing is changed. Takes about half a percent of the pool's size in memory.";
+Exit codes, as fsck's: 0 clean; 1 no data lost, repaired at the next start; 4 corrupt; 8 could
+not be checked (no pool, a running node, a newer format); 2 usage error.
+Nothing is changed. Uses about half a percent of the pool's size in memory.";
 
 /// Reads the command line `args` (the program's name first) and the process's environment.
 pub fn parse_command_line(
@@ -341,7 +341,7 @@ pub(super) fn command() -> Command {
                 // Allows repeating the program name, as in `docker run redis redis-server --port
                 // 7000`.
                 .alias("cairn")
-                .about("Serve clients; what `cairn` alone does")
+                .about("Run the server (the default command)")
                 .args(server_args()),
         )
         .subcommand(check_command())
@@ -363,13 +363,13 @@ fn check_command() -> Command {
         .after_help(EXIT_CODES)
         .arg(dir_arg())
         .arg(Arg::new("deep").long("deep").action(ArgAction::SetTrue).help(
-            "Read every value too, verify its checksum, and hold each index against its keys",
+            "Also verify every value's checksum, and check each index against its keys",
         ))
 }
 
 fn inspect_command() -> Command {
     Command::new("inspect")
-        .about("Show what a node's pool and log are made of; of a running node, the summary")
+        .about("Show the structure of a node's pool and log (only a summary if it is running)")
         .after_help(EXIT_CODES)
         .arg(dir_arg())
         .arg(
@@ -383,20 +383,20 @@ fn inspect_command() -> Command {
 
 fn repair_command() -> Command {
     Command::new("repair")
-        .about("Keep what can be kept of a damaged log, or give up an operation that is stuck")
+        .about("Salvage a corrupt log, or abort a stuck operation")
         .after_help(
-            "Shows what can be kept and what is lost, and changes nothing without --accept-loss. The\n\
-             damaged log is kept beside the new one. A member of a cluster is better started with an\n\
-             empty --dir: the others fill it. For a log the node must be stopped, and its pools sound.\n\
-             Exit codes: 0 sound, or repaired; 4 damaged, and nothing was changed; 8 cannot be repaired;\n\
-             2 wrong usage.",
+            "Shows what is recoverable and what is lost, and changes nothing without \
+             --accept-loss. The\ncorrupt log is kept beside the new one. For a cluster member, \
+             prefer an empty --dir: it\nresyncs from its peers. Log repair requires a stopped \
+             node with intact pools.\nExit codes: 0 intact or repaired; 4 corrupt, and nothing \
+             was changed; 8 cannot be repaired;\n2 usage error.",
         )
         .arg(dir_arg())
         .arg(
             Arg::new("accept-loss")
                 .long("accept-loss")
                 .action(ArgAction::SetTrue)
-                .help("Go on without what is lost"),
+                .help("Apply the repair and accept the data loss"),
         )
 }
 
@@ -414,21 +414,22 @@ fn dev_command() -> Command {
     let port = value_parser!(u16);
     Command::new("dev")
         .about(
-            "Run a cluster on this machine until Ctrl-C: for trying out, not for keeping data safe",
+            "Run a local cluster until Ctrl-C, for development only",
         )
         .arg(
             Arg::new("nodes")
                 .long("nodes")
                 .default_value("3")
                 .value_parser(value_parser!(u16).range(1..=7))
-                .help("How many nodes, 1 to 7"),
+                .help("Number of nodes, 1 to 7"),
         )
         .arg(
             Arg::new("port")
                 .long("port")
                 .default_value("6379")
                 .value_parser(port)
-                .help("The first node's port; the others have those after it, peers 10000 above"),
+                .help("First node's port; the others use consecutive ports, and peer ports are \
+                       10000 higher"),
         )
         .arg(
             Arg::new("dir")
@@ -436,7 +437,7 @@ fn dev_command() -> Command {
                 .value_name("PATH")
                 .default_value("./cairn-dev")
                 .value_parser(path)
-                .help("Where their data, logs and secret lie; a later start goes on with them"),
+                .help("Directory for the nodes' data, logs and secret; reused by later runs"),
         )
         .arg(
             Arg::new("memory")
@@ -444,7 +445,7 @@ fn dev_command() -> Command {
                 .value_name("BYTES")
                 .default_value("1gb")
                 .value_parser(|text: &str| or_auto(text, memory_value).map(|_| text.to_owned()))
-                .help("What each of them may take"),
+                .help("Memory limit per node"),
         )
 }
 

@@ -18,39 +18,39 @@ pub struct ClusterArgs {
 
 const EXAMPLES: &str = "\
 Examples:
-  cairn cluster status                      nodes and shards, what each has, and what is on its way
-  cairn cluster shards 16                   spread the data over 16 shards, while clients use them
-  cairn cluster drain 10.0.0.4:6379         empty a node before it leaves
+  cairn cluster status                      show nodes, shards and running migrations
+  cairn cluster shards 16                   reshard online to 16 shards
+  cairn cluster drain 10.0.0.4:6379         drain a node before removing it
 
-What was ordered goes on when this command is interrupted.";
+The operation continues if this command is interrupted.";
 
 pub(super) fn cluster_command(node: impl IntoIterator<Item = Arg>) -> Command {
     let value = |name: &'static str, help: &'static str| Arg::new(name).required(true).help(help);
     let sub = |name: &'static str, about: &'static str| Command::new(name).about(about);
     let number = |text: &str| integer::<u16>(text, 1, 16384).map(|number| number.to_string());
     let count = |help| value("count", help).value_parser(number);
-    let member = |name| value(name, "A node's number, or its address as `status` shows it");
+    let member = |name| value(name, "A node's ID, or its address as `status` shows it");
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
     Command::new("cluster")
-        .about("Show how the data lie over shards and nodes, and change it")
+        .about("Show or change sharding and replica placement")
         .after_help(EXAMPLES)
         // Accepted before or after the subcommand.
         .args(node.into_iter().map(|arg| arg.global(true)))
         .subcommand_required(true)
         .subcommand(sub("status", "Show nodes and shards").arg(json))
         .subcommand(
-            sub("shards", "Spread the data over so many shards")
-                .arg(count("How many; never fewer than there are")),
+            sub("shards", "Reshard the data online")
+                .arg(count("Number of shards; cannot be reduced")),
         )
         .subcommand(
-            sub("replicas", "Have so many replicas of each shard")
-                .arg(count("How many, as far as there are nodes")),
+            sub("replicas", "Set the replication factor")
+                .arg(count("Replicas per shard, capped at the number of nodes")),
         )
-        .subcommand(sub("drain", "Empty a node, so that it can leave").arg(member("node")))
-        .subcommand(sub("undrain", "Let a node have replicas again").arg(member("node")))
-        .subcommand(sub("rebalance", "Wait until replicas lie evenly, which they do by themselves"))
+        .subcommand(sub("drain", "Move all replicas off a node, so that it can be removed").arg(member("node")))
+        .subcommand(sub("undrain", "Allow replicas on a drained node again").arg(member("node")))
+        .subcommand(sub("rebalance", "Wait for automatic rebalancing to finish"))
         .subcommand(
-            sub("move", "Have a replica of a shard on another node")
+            sub("move", "Move a shard's replica to another node")
                 .arg(value("shard", "The shard's number").value_parser(number))
                 .arg(member("from"))
                 .arg(member("to")),

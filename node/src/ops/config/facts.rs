@@ -35,13 +35,13 @@ impl Fact {
     }
 }
 
-const CLIENTS_FIND_IT_BY: &str = "--client-advertise says where clients reach this node";
-const PEERS_FIND_IT_BY: &str = "--advertise and --peer-port say where peers reach this node";
-const PEERS_KNOW_IT_BY: &str = "--peer-cert and --peer-key are for the other nodes";
-const PEERS_TRUST_IT_BY: &str = "--cluster-secret is what the nodes of a cluster share";
-const SERVICE_MANAGER: &str = "that is for whoever starts the process, as systemd's CPUAffinity";
+const CLIENTS_FIND_IT_BY: &str = "--client-advertise sets the address advertised to clients";
+const PEERS_FIND_IT_BY: &str = "--advertise and --peer-port set the address advertised to peers";
+const PEERS_KNOW_IT_BY: &str = "--peer-cert and --peer-key configure TLS between nodes";
+const PEERS_TRUST_IT_BY: &str = "--cluster-secret authenticates the nodes of a cluster";
+const SERVICE_MANAGER: &str = "set this in the service manager, for example with systemd's CPUAffinity";
 const NO_FILES: &str =
-    "the data lie in the pool; `--save-rdb yes` and `cairn export` write them for Redis";
+    "the data is in the pool; `--save-rdb yes` and `cairn export` export it for Redis";
 const LEADS_OR_FOLLOWS: &str = "a node follows the leader of the cluster that --join names";
 
 pub(super) const FACTS: &[Fact] = &[

@@ -84,33 +84,33 @@ pub struct ExportArgs {
 const IMPORT_EXAMPLES: &str = "\
 Examples:
   cairn import dump.rdb                               into the node on 127.0.0.1:6379
-  cairn import dump.rdb --to 10.0.0.5:6379 --replace  over what is there already
+  cairn import dump.rdb --to 10.0.0.5:6379 --replace  overwrite existing keys
   cairn import appendonlydir                          all parts of an AOF
-  cairn import redis://:secret@10.0.0.9:6379          a running server, and then what it is written
+  cairn import redis://:secret@10.0.0.9:6379          a running server, including its new writes
 
 A running server is followed until Ctrl-C: stop its writers, wait for 0 bytes behind, and point them to
-Cairn. A password is better given in CAIRN_IMPORT_FROM, where no other user sees it.
-Exit codes: 0 all of it is there; 1 it is not, the text says why; 2 wrong usage.";
+Cairn. Pass a URL with a password in CAIRN_IMPORT_FROM, to hide it from other users.
+Exit codes: 0 complete; 1 incomplete, the message says why; 2 usage error.";
 
 const EXPORT_EXAMPLES: &str = "\
 Examples:
-  cairn export dump.rdb                     of the node on 127.0.0.1:6379, or its cluster
-  cairn export dump.rdb --dir ./cairn-data  of a stopped node
+  cairn export dump.rdb                     from the node on 127.0.0.1:6379, or its cluster
+  cairn export dump.rdb --dir ./cairn-data  from a stopped node
 
 redis-server since 7.0 and Valkey load the file: put it where their `dir` and `dbfilename` say.
-Exit codes: 0 the file is whole; 1 there is none, the text says why; 2 wrong usage.";
+Exit codes: 0 success; 1 no file written, the message says why; 2 usage error.";
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
 fn quiet() -> Arg {
-    flag("quiet", "Show no progress, and say nothing but errors").short('q')
+    flag("quiet", "Print only errors").short('q')
 }
 
 pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
     Command::new("import")
-        .about("Move data from Redis or Valkey into a running node or cluster")
+        .about("Import data from Redis or Valkey into a running node or cluster")
         .after_help(IMPORT_EXAMPLES)
         .arg(
             Arg::new("source")
@@ -119,9 +119,9 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .hide_env_values(true)
                 .required(true)
                 .help(
-                    "An RDB file or AOF, - for standard input, the directory of a multi-part AOF or of a Redis, \
-                     or a running server: \
-                     redis://[user:password@]host[:port], rediss:// under TLS",
+                    "An RDB file or AOF, - for standard input, the directory of a multi-part AOF \
+                     or of a Redis, or a running server: redis://[user:password@]host[:port], \
+                     rediss:// over TLS",
                 ),
         )
         .arg(
@@ -129,19 +129,19 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .long("to")
                 .value_name("HOST:PORT")
                 .conflicts_with_all(["host", "url"])
-                .help("The node that gets it, in place of --host and --port; also a URL as SOURCE has it"),
+                .help("Target node, instead of --host and --port; also accepts a URL, like SOURCE"),
         )
         .args(node)
-        .arg(flag("replace", "Give keys that are there already the values of the source"))
+        .arg(flag("replace", "Overwrite keys that already exist"))
         .arg(
-            flag("keep", "Leave keys that are there already as they are; for files only")
+            flag("keep", "Keep keys that already exist; for files only")
                 .conflicts_with("replace"),
         )
-        .arg(flag("skip-unsupported", "Leave out what Cairn cannot hold, as modules' data, and name it"))
-        .arg(flag("check", "Read a file to its end, verify it, and write nothing"))
+        .arg(flag("skip-unsupported", "Skip and report unsupported data, such as module types"))
+        .arg(flag("check", "Verify a whole file without writing anything"))
         .arg(flag(
             "until-caught-up",
-            "End by itself once a running server takes no writes any more and all of them are there",
+            "Exit once the source server receives no more writes and the target has caught up",
         ))
         .arg(
             Arg::new("temp")
@@ -149,8 +149,8 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .value_name("DIR")
                 .value_parser(values::path)
                 .help(
-                    "Where an AOF is replayed, and where the data of a running server wait for the target [default: \
-                     the system's directory for that]",
+                    "Directory for replaying an AOF and buffering a running server's data \
+                     [default: the system's temporary directory]",
                 ),
         )
         .arg(quiet())
@@ -158,14 +158,14 @@ pub(super) fn import_command(node: impl IntoIterator<Item = Arg>) -> Command {
 
 pub(super) fn export_command(node: impl IntoIterator<Item = Arg>) -> Command {
     Command::new("export")
-        .about("Write the data of one moment into an RDB file, which Redis and Valkey load")
+        .about("Export a point-in-time RDB file that Redis and Valkey can load")
         .after_help(EXPORT_EXAMPLES)
         .arg(
             Arg::new("file")
                 .value_name("FILE")
                 .required(true)
                 .value_parser(values::path)
-                .help("The file to write, which must not be there yet"),
+                .help("Output file, which must not exist"),
         )
         .args(node)
         .arg(
@@ -173,7 +173,7 @@ pub(super) fn export_command(node: impl IntoIterator<Item = Arg>) -> Command {
                 .long("dir")
                 .value_name("PATH")
                 .value_parser(values::path)
-                .help("The directory of a stopped node, whose data are written instead"),
+                .help("Export from this stopped node's directory instead"),
         )
         .arg(
             Arg::new("databases")
@@ -224,7 +224,7 @@ pub(super) fn import_args(
     let is_live = matches!(from, ImportFrom::Server(_));
     let (until_caught_up, check) = (matches.get_flag("until-caught-up"), matches.get_flag("check"));
     if is_live && existing == ImportExisting::Keep {
-        return Err("--keep is for files: what a running server writes later goes to all of its \
+        return Err("--keep is for files: a running server's later writes can affect any of its \
                     keys. Use --replace, or an empty target"
             .to_owned());
     }

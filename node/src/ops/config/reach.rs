@@ -64,7 +64,7 @@ pub struct TlsArgs {
 pub(super) fn health_command() -> Command {
     Command::new("health")
         .about("Exit with 0 when a node answers: a probe for containers")
-        .arg(Arg::new("host").long("host").default_value("127.0.0.1").help("Where the node is"))
+        .arg(Arg::new("host").long("host").default_value("127.0.0.1").help("The node's host"))
         .arg(
             Arg::new("port")
                 .long("port")
@@ -75,7 +75,7 @@ pub(super) fn health_command() -> Command {
         )
         .arg(
             Arg::new("url").long("url").short('u').value_name("URL").conflicts_with("host").help(
-                "All of that at once: redis://[user:password@]host[:port], rediss:// under TLS",
+                "Connection URL: redis://[user:password@]host[:port], rediss:// over TLS",
             ),
         )
         .arg(
@@ -106,17 +106,17 @@ pub(super) fn health_command() -> Command {
                 .env_if_set("CAIRN_TLS_PORT")
                 .default_value("0")
                 .value_parser(health_tls_port)
-                .help("The port to ask, under TLS, where --port is 0"),
+                .help("TLS port to use if --port is 0"),
         )
         .args(connection_args())
-        .arg(config_arg().help("The node's file of options: says what is not given here"))
+        .arg(config_arg().help("The node's configuration file, which supplies options not given here"))
         .arg(Arg::new("ready").long("ready").action(ArgAction::SetTrue).help(
-            "Ask whether it is ready for traffic: it reaches a majority of its cluster, and has a current \
-             replica of each of its shards that has a leader",
+            "Check that the node is ready for traffic: it reaches a majority of its cluster, and \
+             has a current replica of each of its shards that has a leader",
         ))
         .arg(Arg::new("safe-to-stop").long("safe-to-stop").action(ArgAction::SetTrue).help(
-            "Ask whether it may be stopped now: every shard keeps a majority without it, and no replica \
-             is being rebuilt",
+            "Check that the node can be stopped safely: every shard keeps a majority without it, \
+             and no replica is being rebuilt",
         ))
 }
 
@@ -128,18 +128,18 @@ pub(super) fn connection_args() -> [Arg; 6] {
     [
         flag("tls").help("Speak TLS"),
         file("cacert").help(
-            "PEM file with the authority of its certificate; needed unless it is on this machine",
+            "PEM file with the CA certificate that verifies the node; required unless it is local",
         ),
         file("cert")
             .env_if_set("CAIRN_TLS_CERT_FILE")
-            .help("Certificate to show, if it asks for one"),
+            .help("Client certificate, if the node requires one"),
         file("key").env_if_set("CAIRN_TLS_KEY_FILE").help("Its key"),
         Arg::new("key-pass")
             .long("key-pass")
             .env_if_set("CAIRN_TLS_KEY_FILE_PASS")
             .hide_env_values(true)
             .help("The key's password, if it is encrypted"),
-        flag("insecure").help("Believe whoever answers"),
+        flag("insecure").help("Skip verification of the server's certificate"),
     ]
 }
 

@@ -48,7 +48,7 @@ pub fn read_secret(path: &Path) -> Result<String, String> {
     let text = text::read(path)
         .map_err(|why| format!("cannot read the secret in {}: {why}", path.display()))?;
     match text.trim() {
-        "" => Err(format!("{} is to hold a secret, and is empty", path.display())),
+        "" => Err(format!("the secret file {} is empty", path.display())),
         secret => Ok(secret.to_owned()),
     }
 }
@@ -62,7 +62,7 @@ pub fn read_or_make_secret(path: &Path) -> Result<String, String> {
     match path.try_exists() {
         Ok(false) => {
             make_secret(path).map_err(|error| {
-                format!("cannot keep a new secret in {}: {error}", path.display())
+                format!("cannot save a new secret in {}: {error}", path.display())
             })?;
             read_secret(path)
         }

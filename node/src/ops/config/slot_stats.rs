@@ -29,7 +29,7 @@ impl SlotMetrics {
         for word in &words {
             match one_of(word, &known)? {
                 0 | 1 if words.len() > 1 => {
-                    return Err("'yes' and 'no' stand alone".to_owned());
+                    return Err("'yes' and 'no' cannot be combined with other values".to_owned());
                 }
                 0 => {}
                 1 => metrics = SlotMetrics { time: true, bytes: true, is_all: true },

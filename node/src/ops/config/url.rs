@@ -14,7 +14,7 @@ pub(super) struct ServerUrl {
 impl ServerUrl {
     /// Parses a URL. Errors omit the input, which may contain a password.
     pub(super) fn parse(text: &str) -> Result<ServerUrl, String> {
-        let form = "a server is redis://[user:password@]host[:port], or rediss:// under TLS";
+        let form = "a server URL is redis://[user:password@]host[:port], or rediss:// over TLS";
         let (scheme, rest) = text.split_once("://").ok_or(form)?;
         let is_tls = match scheme {
             "redis" | "valkey" => false,
@@ -38,7 +38,7 @@ impl ServerUrl {
 
 /// Parses `host:port`; an IPv6 address must be in brackets.
 pub(super) fn host_and_port(text: &str) -> Result<(String, u16), String> {
-    let wrong = || "it is HOST:PORT, as 10.0.0.5:6379 or [::1]:6379".to_owned();
+    let wrong = || "expected HOST:PORT, such as 10.0.0.5:6379 or [::1]:6379".to_owned();
     let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
     let is_bare = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
     match port.parse() {
@@ -57,7 +57,7 @@ fn unescaped(text: &str) -> Result<String, String> {
         bytes.push(byte);
         bytes.extend_from_slice(&part.as_bytes()[2..]);
     }
-    String::from_utf8(bytes).map_err(|_| "the user's name or password is no text".to_owned())
+    String::from_utf8(bytes).map_err(|_| "the user name or password is not valid UTF-8".to_owned())
 }
 
 #[cfg(test)]

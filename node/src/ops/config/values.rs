@@ -57,12 +57,12 @@ fn path_from(text: &str, home: Option<PathBuf>) -> Result<PathBuf, String> {
     let below = names.iter().find_map(|name| text.strip_prefix(name));
     let is_home = below.is_some_and(|below| below.is_empty() || below.starts_with('/'));
     if text.starts_with(['~', '$']) && !is_home {
-        let error = "only a shell knows what ~NAME and $NAME stand for: write the path out";
+        let error = "~NAME and $NAME are expanded only by a shell: write the path out";
         return Err(error.to_owned());
     }
     let Some(below) = below else { return Ok(PathBuf::from(text)) };
     let home = home.filter(|home| home.is_absolute()).ok_or_else(|| {
-        "there is no HOME in the environment to put in the place of ~: write the path out"
+        "cannot expand ~ because HOME is not set: write the path out"
             .to_owned()
     })?;
     Ok(home.join(below.trim_start_matches('/')))

@@ -149,8 +149,8 @@ impl State {
         if applied_bytes >= offer.kept.upto_bytes && !tries.is_withdrawn {
             let written = applied_bytes - offer.kept.from_bytes;
             tracing::warn!(
-                "{written} bytes were written while the pool as of entry {} was on its way to a \
-                 member: it will be sent anew",
+                "{written} bytes were written during the transfer of the snapshot at entry {}: \
+                 the transfer will restart",
                 offer.kept.behind
             );
             tries.is_withdrawn = true;

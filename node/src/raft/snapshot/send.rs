@@ -55,7 +55,7 @@ pub async fn send(
     let mut progress = ask(peer, Request::SnapshotBegin(begin), PIECE).await?;
     let (from, chunks) = (progress.next_chunk, head.chunks());
     sending.goes_on(from);
-    tracing::info!("sending the pool to node {to}, from chunk {from} of {chunks}");
+    tracing::info!("sending a snapshot to node {to}, from chunk {from} of {chunks}");
     while progress.next_chunk < head.chunks() {
         if messages::from_vote(progress.vote) > messages::from_vote(vote) {
             return Ok(progress.vote);
@@ -66,7 +66,7 @@ pub async fn send(
         }
         let start = runtime::current().now();
         if offer.is_withdrawn() {
-            return Err(broken("this pool is not offered any more".to_owned()));
+            return Err(broken("this snapshot is no longer available".to_owned()));
         }
         let payload = gather(offer.export(), &group, chunk).map_err(|why| {
             offer.withdraw();
@@ -75,7 +75,7 @@ pub async fn send(
         let piece = SnapshotChunk { id, vote, chunk, records: 1, payload };
         let next = ask(peer, Request::SnapshotChunk(piece), PIECE).await?;
         if next.next_chunk <= chunk {
-            return Err(broken(format!("node {to} does not get beyond chunk {chunk}")));
+            return Err(broken(format!("the snapshot transfer to node {to} is stalled at chunk {chunk}")));
         }
         progress = next;
         sending.goes_on(progress.next_chunk);
@@ -117,7 +117,7 @@ fn id_of(encoded: &[u8], head: &Head) -> SnapshotId {
 
 /// A chunk, gathered slab by slab so that no hold of the engine's lock is long.
 fn gather(export: &Export, group: &Weak<dyn Applier>, number: u64) -> Result<Bytes, String> {
-    let gone = || "the group is gone".to_owned();
+    let gone = || "the Raft group is gone".to_owned();
     let mut chunk = export.begin(number).ok_or_else(|| format!("there is no chunk {number}"))?;
     let group = group.upgrade().ok_or_else(gone)?;
     loop {

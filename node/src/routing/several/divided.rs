@@ -63,7 +63,7 @@ impl Asker<'_> {
             let is_barred = |it: &ShardReply| Cause::of_reply(&it.reply) == Some(Cause::NoReceipt);
             if has_begun && replies.iter().any(is_barred) {
                 // That error would tell the client that it may resend all parts without a dedup id.
-                let why = "a shard has no room for the receipt of its part: send the same again";
+                let why = "a shard has no space for its deduplication record: retry the same command";
                 return Ok(Outcome::Refused(Cause::TryAgain.error(why)));
             }
             left.clear();

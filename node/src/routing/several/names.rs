@@ -19,7 +19,7 @@ use crate::shard::batch::Batch;
 /// Lookups per batch: about a millisecond under the lock.
 const QUESTIONS_AT_ONCE: usize = 128;
 const NO_ANSWER: WireError = WireError::Static(
-    "TRYAGAIN no shard has answered for the name of this database: send the command again",
+    "TRYAGAIN no shard has answered the lookup of this database's name: send the command again",
 );
 
 /// A lookup of a database's number.

@@ -62,7 +62,7 @@ fn collect(
         match user {
             Ok(user) if users.iter().any(|known| known.name() == user.name()) => {
                 let name = String::from_utf8_lossy(user.name());
-                wrong.push(format!("{place}: the user '{name}' is there twice"));
+                wrong.push(format!("{place}: the user '{name}' is defined twice"));
             }
             Ok(user) => users.push(user),
             Err(why) => wrong.push(format!("{place}: {why}")),

@@ -93,7 +93,8 @@ pub async fn learn(shared: &Shared, stats: &Stats) {
         }
         if knows == Knows::Former && knows != before {
             tracing::warn!(
-                "no leader says who may do what: clients are let in by the rules of when this node stopped"
+                "no leader is available to confirm the ACLs: using the rules from when this node \
+                 stopped"
             );
         }
         shared.keeper.follow_map();
@@ -119,8 +120,8 @@ async fn may_serve(shared: &Shared) -> bool {
     }
     let Some(node) = shared.keeper.node_with_password().await else { return true };
     tracing::error!(
-        "{}, and node {node} has a password, so this node lets no client in. Start it with the password, or with \
-         --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
+        "{}, and node {node} has a password, so this node refuses all clients. Start it with the \
+         password, or with --allow-unauthenticated yes (CAIRN_ALLOW_UNAUTHENTICATED=yes)",
         hint.text
     );
     sleep(PAUSE_CLOSED).await;

@@ -406,8 +406,8 @@ pub fn warn_if_open(shared: &Shared) {
     let (default, requirepass) = (shared.acl.default_user(&settings), &settings.requirepass);
     if !requirepass.is_empty() && !default.has_password(requirepass.as_bytes()) {
         tracing::warn!(
-            "requirepass has no effect, since the user 'default' has another password from a command or a file of \
-             users: CONFIG SET requirepass changes that"
+            "requirepass has no effect, since the user 'default' has another password from a \
+             command or an ACL file: CONFIG SET requirepass changes that"
         );
     }
     let is_reached = settings.bind.iter().any(|ip| !ip.to_canonical().is_loopback());
@@ -418,12 +418,12 @@ pub fn warn_if_open(shared: &Shared) {
     }
     match settings.protected_mode {
         true => tracing::warn!(
-            "no password is set, so clients of other machines are refused (protected mode): set one with \
+            "no password is set, so remote clients are refused (protected mode): set one with \
              --requirepass"
         ),
         false => tracing::warn!(
-            "no password is set and protected mode is off: whoever reaches this node can read and change \
-             everything; set one with --requirepass"
+            "no password is set and protected mode is off: anyone who can reach this node can \
+             read and change everything; set one with --requirepass"
         ),
     }
 }

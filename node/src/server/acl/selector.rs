@@ -52,7 +52,7 @@ impl BadRule {
         match self {
             BadRule::Syntax => "Syntax error",
             BadRule::Database => "The provided database ID is out of range",
-            BadRule::Home => "A home is one of the databases from 16 on",
+            BadRule::Home => "A home must be a database numbered 16 or higher",
             BadRule::Tenant => {
                 "A tenant keeps its home, and no other user has it: see CAIRN.TENANT"
             }

@@ -79,7 +79,7 @@ impl Tenant {
             );
             let wrong = || {
                 WireError::Custom(format!(
-                    "ERR {name} is a number up to {LIMIT_MAX}, or 0 for no limit"
+                    "ERR {name} must be a number up to {LIMIT_MAX}, or 0 for no limit"
                 ))
             };
             let number = || parse_u64(value).filter(|it| *it <= LIMIT_MAX).ok_or_else(wrong);
@@ -182,7 +182,7 @@ pub fn check_arguments(spec: &Spec, argv: Argv<'_>) -> Result<(), WireError> {
         && argv.iter().take(count).any(|name| name.len() > CHANNEL_BYTES_MAX)
     {
         return Err(WireError::Custom(format!(
-            "ERR a tenant's channel or pattern has {CHANNEL_BYTES_MAX} bytes at most"
+            "ERR a tenant's channel or pattern is limited to {CHANNEL_BYTES_MAX} bytes"
         )));
     }
     Ok(())

@@ -272,7 +272,8 @@ fn is_oom(refusal: &WireError) -> bool {
 fn after_family(refusal: WireError) -> WireError {
     match is_oom(&refusal) {
         true => WireError::Static(
-            "OOM the tenant's data are deleted, and its user is left: free more memory, and send the command again",
+            "OOM the tenant's data was deleted, but its user remains: free more memory, and send \
+             the command again",
         ),
         false => refusal,
     }

@@ -205,8 +205,8 @@ impl Account {
         }
         self.refuse("memory");
         Err(WireError::Custom(format!(
-            "OOM this tenant has room for {most} bytes of subscriptions, watched keys, open transactions and cursors: \
-             end some, or have its MAXMEMORY raised"
+            "OOM this tenant has a quota of {most} bytes for subscriptions, watched keys, open \
+             transactions and cursors: release some, or have its MAXMEMORY raised"
         )))
     }
 

@@ -81,7 +81,7 @@ impl Accounts {
         let why = if tenant.connections > 0 && account.connections() >= tenant.connections {
             format!("this tenant may have {} connections to a node", tenant.connections)
         } else if state.connections + maxclients.div_ceil(RESERVED_PART) >= maxclients {
-            "this node has no room for more connections of tenants".to_owned()
+            "this node has no capacity for more tenant connections".to_owned()
         } else {
             state.connections += 1;
             state.active.insert(tenant.db, Arc::clone(&account));

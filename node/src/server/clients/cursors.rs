@@ -108,7 +108,7 @@ impl Cursors {
         found.map(|(_, cursor)| cursor).ok_or_else(|| {
             let why = match id >> RANDOM_BITS {
                 other @ 1..=NODE_MARKS if other != mark(node) => {
-                    "another node has made it, and only that node has its rows"
+                    "it was created on another node, and can only be read there"
                 }
                 _ => "it was read to its end, dropped, or idle for too long",
             };

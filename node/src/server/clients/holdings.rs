@@ -83,7 +83,8 @@ impl Account {
         };
         self.refuse("memory");
         Err(WireError::Custom(format!(
-            "OOM this tenant has room for an artifact of {} bytes: delete keys, or have its MAXMEMORY raised",
+            "OOM this tenant has quota left for an artifact of {} bytes: delete keys, or have its \
+             MAXMEMORY raised",
             room_bytes.saturating_sub(held)
         )))
     }
@@ -105,7 +106,8 @@ impl Account {
         if bytes > old_bytes && sum > room_bytes.saturating_mul(if old_bytes > 0 { 2 } else { 1 }) {
             self.refuse("memory");
             return Err(WireError::Static(
-                "NOONCE this tenant's room for kept replies is used up: use ids again, or have its MAXMEMORY raised",
+                "NOONCE this tenant's quota for deduplication records is used up: reuse ids, or \
+                 have its MAXMEMORY raised",
             ));
         }
         ids.known.insert(id, (bytes, now_ms));

@@ -79,12 +79,12 @@ fn refusal(spec: &'static Spec) -> WireError {
     let instead = match spec.id {
         CommandId::ClusterMeet => "start the other node with --join and this one's peer port",
         CommandId::ClusterForget | CommandId::ClusterReset => {
-            "CAIRN.CLUSTER DRAIN empties a node, and CAIRN.RAFT REMOVE takes it out"
+            "CAIRN.CLUSTER DRAIN drains a node, and CAIRN.RAFT REMOVE removes it"
         }
         CommandId::ClusterFailover => "send FAILOVER TO with this node's address to its master",
         CommandId::ClusterLinks => "INFO and CAIRN.RAFT STATUS tell how the nodes reach each other",
-        CommandId::ClusterReplicate => "CAIRN.CLUSTER REPLICAS says how many each shard has",
-        _ => "slots are placed by themselves; CAIRN.CLUSTER SHARDS and MOVE change where they lie",
+        CommandId::ClusterReplicate => "CAIRN.CLUSTER REPLICAS sets the replicas per shard",
+        _ => "slots are placed automatically; CAIRN.CLUSTER SHARDS and MOVE change the placement",
     };
     let name = spec.name.to_ascii_uppercase().replace('|', " ");
     WireError::Custom(format!("ERR {name} is not possible here: {instead}"))

@@ -153,8 +153,8 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
     let refuse = |reason: String| Err(refused(MAXMEMORY.as_bytes(), reason));
     if cx.shared.shards.is_spread() {
         return refuse(
-            "the data are spread over several shards, which share out what each node was started with: \
-             restart it with another --memory"
+            "the data is in several shards, which divide each node's startup limit: restart it \
+             with another --memory"
                 .to_owned(),
         );
     }
@@ -177,7 +177,7 @@ fn memory_value(cx: &Context<'_>, text: &[u8]) -> Result<u64, WireError> {
     }
     if bytes > most {
         return refuse(format!(
-            "this process reserved addresses for {most} bytes: restart with a larger --memory"
+            "this process reserved address space for {most} bytes: restart with a larger --memory"
         ));
     }
     let pool = pool_path(&cx.shared.identity.dir, ShardId::FIRST);

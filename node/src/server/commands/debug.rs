@@ -46,7 +46,7 @@ impl Population {
         };
         if value_bytes.is_some_and(|bytes| bytes > POPULATE_BYTES_MAX) {
             return Err(WireError::Static(
-                "ERR a value of DEBUG POPULATE has 524288 bytes at most",
+                "ERR a DEBUG POPULATE value is limited to 524288 bytes",
             ));
         }
         Ok(Population { count, prefix, value_bytes })
@@ -123,7 +123,8 @@ pub(super) fn run(
 
 /// The error when DEBUG needs a shard that has no local replica.
 const NOT_HERE: WireError = WireError::Static(
-    "ERR DEBUG looks at what this node has, and it has no replica of some shards: ask one that does",
+    "ERR DEBUG inspects local data, and this node has no replica of some shards: ask a node that \
+     has all",
 );
 
 /// This node's replica of the shard that has a key.

@@ -96,8 +96,8 @@ pub(super) fn latency_doctor(cx: &Context<'_>, w: &mut Writer<'_>) {
     let events = cx.shared.latency.all();
     let mut text = match (threshold_ms, events.is_empty()) {
         (0, true) => {
-            "Nothing is watched: CONFIG SET latency-monitor-threshold <milliseconds> has this \
-                      node keep what takes as long.\n"
+            "Latency monitoring is off: enable it with CONFIG SET \
+                      latency-monitor-threshold <milliseconds>.\n"
                 .to_owned()
         }
         (_, true) => format!("Nothing has taken {threshold_ms} ms or more.\n"),
@@ -205,10 +205,10 @@ pub(super) fn malloc_stats(s: &Snapshot, w: &mut Writer<'_>) {
     for (what, bytes) in [
         ("the pool's file", s.pool_bytes),
         ("slabs that hold blocks", s.pool_used_bytes),
-        ("blocks of the data as they are now", s.used_memory),
-        ("blocks that only snapshots see", s.snapshots_kept_bytes),
-        ("dead blocks that the next commits free", s.dead_bytes),
-        ("this process beside the pool", s.anonymous_bytes),
+        ("blocks of live data", s.used_memory),
+        ("blocks retained only by snapshots", s.snapshots_kept_bytes),
+        ("dead blocks that the next checkpoints free", s.dead_bytes),
+        ("process memory outside the pool", s.anonymous_bytes),
     ] {
         let _ = writeln!(text, "{:>9}  {what}", human_bytes(bytes)); // Infallible for a String.
     }

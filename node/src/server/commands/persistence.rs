@@ -55,15 +55,15 @@ pub(super) fn replica_of(
         true if cx.shared.first_replica().leads() => w.ok(),
         true => {
             return Err(WireError::Static(
-                "ERR the nodes of this cluster elect who leads: FAILOVER, sent to the leader, has \
-                 another one lead",
+                "ERR the nodes of this cluster elect their leader: send FAILOVER to the leader to \
+                 transfer leadership",
             ));
         }
         false => {
             let (host, port) = (lossy(&argv[1]), lossy(&argv[2]));
             return Err(WireError::Custom(format!(
-                "ERR Cairn follows no Redis: `cairn import redis://{host}:{port}` brings its data here, \
-                 and its writes while it goes on"
+                "ERR Cairn cannot be a replica of Redis: `cairn import redis://{host}:{port}` \
+                 copies its data and follows its writes"
             )));
         }
     }
@@ -103,7 +103,7 @@ pub(super) fn failover(cx: &Context<'_>, argv: Argv<'_>) -> Result<After, WireEr
     let to = to.map(|to| named(&to, &replica.members())).transpose();
     match to.map_err(WireError::Custom)? {
         Some(node) if node == replica.status().node => {
-            Err(WireError::Static("ERR this node leads already"))
+            Err(WireError::Static("ERR this node is already the leader"))
         }
         to => Ok(After::HandOver(to)),
     }

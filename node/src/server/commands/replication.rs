@@ -103,7 +103,7 @@ pub(super) fn named(text: &str, members: &[GroupMember]) -> Result<NodeId, Strin
             let all: Vec<&GroupMember> = members.iter().collect();
             Err(format!("ERR there is no member '{text}'; there are {}", list(&all)))
         }
-        _ => Err(format!("ERR '{text}' may be any of {}: give the number", list(&meant))),
+        _ => Err(format!("ERR '{text}' may be any of {}: give the node ID", list(&meant))),
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
         let refusal = named("a:20000", &odd).expect_err("it is either");
         assert_eq!(
             refusal,
-            "ERR 'a:20000' may be any of 7 at a:20000, 8 at a:30000: give the number"
+            "ERR 'a:20000' may be any of 7 at a:20000, 8 at a:30000: give the node ID"
         );
         assert_eq!(named("a:30000", &odd), Ok(NodeId(8)));
     }

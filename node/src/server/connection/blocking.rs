@@ -244,6 +244,6 @@ pub(super) fn attempt_of(
     db: u64,
     argv: Argv<'_>,
 ) -> Result<Attempt, WireError> {
-    let no_wait = || Err(WireError::Static("ERR this command never waits"));
+    let no_wait = || Err(WireError::Static("ERR this command never blocks"));
     read(spec, db, argv).unwrap_or_else(no_wait)
 }

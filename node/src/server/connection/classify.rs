@@ -319,7 +319,7 @@ impl Connection {
         }
         told.store(now_ms, Ordering::Relaxed);
         tracing::warn!(
-            "closing client {}: it sends HTTP, perhaps for a web page that wants commands executed",
+            "closing client {}: it sends HTTP, possibly a cross-protocol attack from a web page",
             self.client.address
         );
     }

@@ -201,8 +201,9 @@ impl Socket {
         self.thread.shared.copied_out.take(bytes).ok_or_else(|| {
             self.thread.stats.count(Counter::client_output_buffer_limit_disconnections, 1);
             tracing::warn!(
-                "closing client {}: it is slow to take replies of {bytes} bytes that must be copied \
-                 for it, and {COPIED_OUT_BYTES_MAX} bytes of such are held for others",
+                "closing client {}: it is slow to read replies of {bytes} bytes that must be \
+                 copied for it, and {COPIED_OUT_BYTES_MAX} bytes are already buffered for other \
+                 slow clients",
                 self.client.address,
             );
             Gone

@@ -61,7 +61,7 @@ impl Connection {
     ) -> Result<Once, WireError> {
         use CommandId::{Auth, Hello, Multi, Reset, Select, Watch};
         if self.session.queue.is_some() && !ends_transaction {
-            return Err(WireError::Static("ERR in a transaction CAIRN.ONCE stands before EXEC"));
+            return Err(WireError::Static("ERR in a transaction CAIRN.ONCE must precede EXEC"));
         }
         if matches!(spec.id, Auth | Hello | Multi | CommandId::Once | Reset | Select | Watch) {
             let name = spec.name.to_ascii_uppercase();

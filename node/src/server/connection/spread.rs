@@ -24,7 +24,7 @@ use crate::shard::batch::replies::Sent;
 /// The error for keys that have been unavailable for too long during a migration.
 pub(super) fn on_the_move() -> WireError {
     WireError::Static(
-        "TRYAGAIN these keys are on their way from one shard to another: send the command again",
+        "TRYAGAIN these keys are being migrated between shards: send the command again",
     )
 }
 

@@ -195,8 +195,8 @@ fn problems(told: &[Told]) -> Vec<Problem> {
     if !old.is_empty() {
         found.push(Problem::new(
             Level::Note,
-            format!("An older build, which tells others little, runs at {}.", old.join(", ")),
-            "Upgrade it when it suits you.",
+            format!("An older build, which reports limited status, runs at {}.", old.join(", ")),
+            "Upgrade it when convenient.",
         ));
     }
     found

@@ -94,21 +94,23 @@ impl Refusal {
         match self {
             Refusal::Method => "Only GET and HEAD: nothing can be changed here.".into(),
             Refusal::TooEarly => {
-                "This node has just started, and the cluster has yet to tell it who may ask: try again.".into()
+                "This node has just started and has not received the cluster's ACLs yet: try \
+                 again.".into()
             }
-            Refusal::OtherSite => "A page of another site asks, and gets no answer.".into(),
+            Refusal::OtherSite => "Cross-site requests are refused.".into(),
             Refusal::Name(name) => format!(
-                "This node does not know that it is called '{name}'. Ask it by its IP address, tell it its \
-                 name with --advertise, or set a password: then any name will do."
+                "This node does not recognise the host name '{name}'. Use its IP address, set the \
+                 name with --advertise, or set a password, which allows any name."
             ),
             Refusal::Protected => {
-                "Protected mode: no password is set, so only this machine is answered. Set one (ACL SETUSER \
-                 default resetpass >PASSWORD), or start the node with --protected-mode no."
+                "Protected mode: no password is set, so only local requests are served. Set one \
+                 (ACL SETUSER default resetpass >PASSWORD), or start the node with \
+                 --protected-mode no."
                     .into()
             }
             Refusal::Password { .. } => {
-                "The password of one of the node's users is needed; without a name it is that of 'default'. \
-                 For figures the user must be allowed INFO."
+                "A user's password is required; the user name defaults to 'default'. Statistics \
+                 require permission to run INFO."
                     .into()
             }
         }

@@ -72,7 +72,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
         say(
             Level::Note,
             format!("A command failed on all replicas, and got an error: {}", s.last_voided),
-            "No data are lost. If it panicked, report the backtrace in this node's log.",
+            "No data is lost. If it panicked, report the backtrace in this node's log.",
         );
     }
     for work in s.long_work.iter().filter(|work| work.is_notable()) {
@@ -85,38 +85,39 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     if !s.stopped.is_empty() {
         say(
             Level::Bad,
-            format!("It takes no writes any more: {}", s.stopped),
-            "See its log. In a cluster, give the node another disk and start it without data: the others fill \
-             it.",
+            format!("It no longer accepts writes: {}", s.stopped),
+            "See its log. In a cluster, give the node another disk and start it without data: it \
+             resyncs from its peers.",
         );
     }
     if s.is_taken_out {
         say(
             Level::Bad,
             "It was taken out of its cluster, and takes no commands.".into(),
-            "To have it join again, start it without the data that it had. Otherwise disable its service.",
+            "To rejoin, start it with an empty data directory. Otherwise disable its service.",
         );
     } else if !s.is_voter {
         say(
             Level::Note,
-            "It is being filled: its vote does not count yet.".into(),
+            "It is still syncing: its vote does not count yet.".into(),
             "Wait before you stop another node.",
         );
     }
     if s.is_member && s.stopped.is_empty() && !hears_leader(s) {
         say(
             Level::Bad,
-            "Nobody leads that it can hear: clients wait, and are refused after ten seconds."
+            "It cannot reach a leader: commands wait, and fail after ten seconds."
                 .into(),
-            "Start the nodes that are down, or mend the network between them: more than half of the \
-             members must reach each other.",
+            "Start the nodes that are down, or repair the network between them: more than half of \
+             the members must reach each other.",
         );
     }
     if s.artifacts.damaged > 0 {
         say(
             Level::Warning,
-            format!("The files of {} artifacts are damaged here.", s.artifacts.damaged),
-            "A member of a cluster fetches them anew. If the number stays, put them again or delete their keys.",
+            format!("The files of {} artifacts are corrupt on this node.", s.artifacts.damaged),
+            "A cluster member fetches them again. If this persists, put them again or delete \
+             their keys.",
         );
     }
     if s.artifacts_missing > 0 {
@@ -126,7 +127,7 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
                 "It lacks the files of {} artifacts, and tries to fetch them.",
                 s.artifacts_missing
             ),
-            "Wait before you stop another node. If the number stays, its log says why.",
+            "Wait before you stop another node. If this persists, its log says why.",
         );
     }
     if let Some(why @ Unready::Behind) = &s.unready {
@@ -142,31 +143,31 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     {
         let remedy = match Duration::from_millis(s.write_wait_ms) >= STALLED {
             true => {
-                "See whether its disk and the leader's answer, and whether a long command runs."
+                "Check its disk and the leader's, and whether a slow command is running."
             }
-            false => "Mend what is named there: the node goes on by itself.",
+            false => "Fix the reported cause: the node resumes automatically.",
         };
-        say(Level::Bad, format!("It takes no writes: {why}"), remedy);
+        say(Level::Bad, format!("It is refusing writes: {why}"), remedy);
     }
     memory(s, &mut say);
     if s.scrub_damaged > 0 {
         say(
             Level::Bad,
-            format!("{} blocks of its pool are damaged on {}.", s.scrub_damaged, s.medium),
-            "In a cluster, replace the disk and start the node without data: the others fill it. A lone node: \
-             stop it and look with `cairn check --deep`.",
+            format!("{} blocks of its pool are corrupt on {}.", s.scrub_damaged, s.medium),
+            "In a cluster, replace the disk and start the node without data: it resyncs from its \
+             peers. A standalone node: stop it and run `cairn check --deep`.",
         );
     }
     let certificates = [
         (s.peer_certificate_days, "Other nodes", "--peer-cert"),
-        (s.tls_certificate_days, "Clients under TLS", "--tls-cert-file"),
+        (s.tls_certificate_days, "TLS clients", "--tls-cert-file"),
     ];
     for (days, who, option) in certificates {
         let Some(days) = days.filter(|days| *days <= CERTIFICATE_DAYS) else { continue };
         say(
             Level::Warning,
-            format!("{who} will believe its certificate for {days} more days."),
-            &format!("Put a new one in the place of the file of {option}; no restart is needed."),
+            format!("{who} will accept its certificate for {days} more days."),
+            &format!("Replace the file given in {option}; no restart is needed."),
         );
     }
     if s.connected_clients * 10 >= s.maxclients * 9 {
@@ -185,9 +186,9 @@ pub fn of_node(s: &Snapshot, settings: &Settings) -> Vec<Problem> {
     if is_open {
         say(
             Level::Warning,
-            "Whoever reaches its port can read and change everything.".into(),
-            "Set a password that all nodes keep (ACL SETUSER default resetpass >PASSWORD), unless only trusted machines \
-             reach it.",
+            "Anyone who can reach its port can read and change everything.".into(),
+            "Set a cluster-wide password (ACL SETUSER default resetpass >PASSWORD), unless only \
+             trusted machines reach it.",
         );
     }
     found
@@ -220,12 +221,13 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     if s.filled_by_snapshots && is_full_soon {
         let then = match s.maxmemory_policy {
             "noeviction" => "writes are refused",
-            _ => "keys go for that, and writes are refused",
+            _ => "keys are evicted, and writes are refused",
         };
         say(
             Level::Warning,
             format!(
-                "Snapshots keep {} beside the data, and {} are free: {then} when there is no room.",
+                "Snapshots retain {} in addition to the data, and {} are free: {then} when memory \
+                 is full.",
                 human_bytes(s.snapshots_kept_bytes),
                 human_bytes(free_bytes)
             ),
@@ -234,7 +236,8 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     } else if s.snapshots > 0 && s.maxmemory_policy != "noeviction" && refused_writes {
         say(
             Level::Warning,
-            "Writes were refused though keys are evicted: those that a snapshot sees give no room."
+            "Writes were refused despite eviction: evicting keys that a snapshot retains frees no \
+             memory."
                 .into(),
             DROP_SNAPSHOTS,
         );
@@ -250,13 +253,13 @@ fn memory(s: &Snapshot, say: &mut impl FnMut(Level, String, &str)) {
     say(
         if percent >= FULL { Level::Bad } else { Level::Warning },
         format!(
-            "Its memory is {percent} % full ({} of {}): writes are refused when it is.",
+            "Its memory is {percent} % full ({} of {}): writes are refused at the limit.",
             human_bytes(s.used_memory),
             human_bytes(s.maxmemory)
         ),
         &format!(
-            "Delete keys{kept}, raise the limit (CONFIG SET maxmemory), or let old keys go (CONFIG SET \
-             maxmemory-policy allkeys-lru)."
+            "Delete keys{kept}, raise the limit (CONFIG SET maxmemory), or enable eviction \
+             (CONFIG SET maxmemory-policy allkeys-lru)."
         ),
     );
 }
@@ -275,7 +278,7 @@ pub fn of_shards(troubles: &Troubles) -> Vec<Problem> {
         found.push(Problem::new(
             Level::Bad,
             format!(
-                "Nobody leads these shards, whose keys are refused: {}.",
+                "These shards have no leader, so their keys are unavailable: {}.",
                 named(&troubles.down)
             ),
             "Start the nodes that have their replicas: `cairn cluster status` names them.",
@@ -312,15 +315,15 @@ pub fn of_cluster(members: &[Seen]) -> Vec<Problem> {
     for silent in members.iter().filter(|member| !member.answers) {
         let address = &silent.address;
         let then = match (has_majority, spare) {
-            (false, _) => "too few are left to agree on anything",
-            (true, 0) => "the others go on, and cannot spare one more",
-            (true, _) => "the others go on",
+            (false, _) => "the cluster has lost its quorum",
+            (true, 0) => "the cluster is available, but cannot tolerate another failure",
+            (true, _) => "the cluster is still available",
         };
         found.push(Problem::new(
             if has_majority { Level::Warning } else { Level::Bad },
             format!("The node at {address} does not answer: {then}."),
-            "Start it again as it was, with the data that it had: it catches up by itself. If these are gone, \
-             start it without any.",
+            "Restart it with the same options and data: it catches up automatically. If its data \
+             is lost, start it with an empty directory.",
         ));
     }
     if voters == 2 {
@@ -433,8 +436,8 @@ mod tests {
         assert_eq!(cluster(&[true; 3]), []);
         let one = cluster(&[true, false, true]);
         assert_eq!((one.len(), one[0].level), (1, Level::Warning));
-        assert!(one[0].what.contains("node-1:6379") && one[0].what.contains("cannot spare"));
-        assert!(cluster(&[true, true, true, true, false])[0].what.ends_with("the others go on."));
+        assert!(one[0].what.contains("node-1:6379") && one[0].what.contains("cannot tolerate"));
+        assert!(cluster(&[true, true, true, true, false])[0].what.ends_with("the cluster is still available."));
         let two = cluster(&[true, false, false]);
         assert_eq!((two.len(), two[0].level), (2, Level::Bad));
         assert_eq!(cluster(&[true, true])[0].level, Level::Note);

@@ -132,7 +132,7 @@ async fn tell_some(shared: &Shared, replica: &Replica, events: &Events) -> u64 {
     deliver(shared, happenings, source, replica.is_alone() || replica.leads()).await;
     if lost > 0 {
         tracing::warn!(
-            "{lost} events of keys were dropped: keys change faster than clients can be told of it"
+            "{lost} keyspace events were dropped: keys change faster than clients can be notified"
         );
         shared.tracking.invalidate_all(shared, &shared.config.get(), None);
     }

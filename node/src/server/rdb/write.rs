@@ -15,8 +15,9 @@ const SYNC_BYTES: u64 = 8 << 20;
 
 const RENUMBERED_LOGGED_MAX: usize = 16;
 
-const BLOCKS_WRITERS: &str = "writers needed the space of the values that were overwritten meanwhile: save \
-                              when less is written, or give this node more --memory";
+const BLOCKS_WRITERS: &str = "writers needed the space of the values that were overwritten \
+                              meanwhile: save under a lighter write load, or give this node more \
+                              --memory";
 
 /// A complete and durable file.
 pub(super) struct Written {

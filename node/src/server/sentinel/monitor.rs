@@ -117,7 +117,8 @@ impl Monitor {
         clients.retain(|client| client.unixsocket.is_none() && client.local.port() == port);
         clients.iter().for_each(|client| client.hang_up());
         tracing::warn!(
-            "this node hears no leader: closing {} clients, so that they ask a Sentinel for another",
+            "this node cannot reach a leader: closing {} clients, so that they ask a Sentinel for \
+             another",
             clients.len()
         );
     }

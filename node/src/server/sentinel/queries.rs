@@ -29,7 +29,7 @@ enum Query {
 /// Each subcommand with its name, whether the master's name follows, and its help.
 const QUERIES: [(Query, &str, bool, &str); 10] = [
     (Query::CheckQuorum, "ckquorum", true, "Check that a majority of the nodes has a leader."),
-    (Query::Failover, "failover", true, "Have another node lead."),
+    (Query::Failover, "failover", true, "Transfer leadership to another node."),
     (Query::Address, "get-master-addr-by-name", true, "Return the master's host and port."),
     (Query::Master, "master", true, "Show the master."),
     (Query::Masters, "masters", false, "Show a list with the one master."),
@@ -136,7 +136,7 @@ async fn failover(shared: &Shared, seen: &Deployment, peer: SocketAddr) -> Resul
     };
     if settings.sentinel.password.is_empty() && !is_data_open() {
         return Err(WireError::Static(
-            "NOPERM this port has no password, and the data are protected: give the nodes a \
+            "NOPERM this port has no password, and the data is protected: give the nodes a \
              --sentinel-password, or send FAILOVER to the master",
         ));
     }

@@ -41,11 +41,12 @@ impl Event {
     pub fn advice(self) -> &'static str {
         match self {
             Event::Command => {
-                "SLOWLOG GET names the commands. Ask for less at a time: SCAN in place of KEYS, ranges \
-                 in place of whole collections."
+                "SLOWLOG GET names the commands. Ask for less at a time: SCAN instead of KEYS, \
+                 ranges instead of whole collections."
             }
             Event::FastCommand => {
-                "The machine is short of processors or memory: see its load, and whether it swaps."
+                "The machine is short of CPU or memory: check its load, and whether it is \
+                 swapping."
             }
             Event::LogCommit => {
                 "The disk or the network between the nodes is slow: see CAIRN.RAFT STATUS, and the \

@@ -116,7 +116,7 @@ pub async fn why_not_ready(shared: &Shared, stats: &Stats) -> Option<String> {
     let mut way = ShardClient::new(shared.shards.first(), 0, stats, &mut submission);
     way.batch().push_read(spec, 0, Argv::from(&[&b"DBSIZE"[..]][..]), false);
     if tokio::time::timeout(PATIENCE, way.run()).await.is_err() {
-        return Some(format!("nobody who leads answered within {} s", PATIENCE.as_secs()));
+        return Some(format!("no leader answered within {} s", PATIENCE.as_secs()));
     }
     let mut reply = Vec::new();
     way.batch().take_replies(&mut reply);

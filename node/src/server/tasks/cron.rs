@@ -74,7 +74,8 @@ pub fn keep_memory(shared: &Shared, stats: &Stats) {
         if closed > 0 {
             stats.count(Counter::evicted_clients, closed);
             tracing::warn!(
-                "closed {closed} of the largest clients: all held more than maxmemory-clients"
+                "closed {closed} of the largest clients: total client memory exceeded \
+                 maxmemory-clients"
             );
         }
     }

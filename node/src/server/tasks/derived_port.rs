@@ -38,8 +38,8 @@ pub const HTTP: Purpose = Purpose {
 pub const DIRECT: Purpose = Purpose {
     option: "--direct-port",
     offset: DIRECT_PORT_OFFSET,
-    lacking: "no port for clients of Redis Cluster",
-    doing: "listen for clients of Redis Cluster",
+    lacking: "no port for Redis Cluster clients",
+    doing: "listen for Redis Cluster clients",
     choice: |settings| settings.direct_port,
     addresses: |settings| (&settings.bind, &settings.bind_if_there),
 };
@@ -48,8 +48,8 @@ pub const DIRECT: Purpose = Purpose {
 pub const SENTINEL: Purpose = Purpose {
     option: "--sentinel-port",
     offset: 20_000,
-    lacking: "no port for clients of Redis Sentinel",
-    doing: "listen for clients of Redis Sentinel",
+    lacking: "no port for Redis Sentinel clients",
+    doing: "listen for Redis Sentinel clients",
     choice: |settings| settings.sentinel.port,
     ..DIRECT
 };
@@ -82,8 +82,8 @@ impl Bound {
                 None => {
                     let Purpose { lacking, option, .. } = purpose;
                     tracing::warn!(
-                        "{lacking}: above port {clients} there is no room for theirs; {option} gives \
-                         them one"
+                        "{lacking}: the port derived from {clients} is out of range; set one with \
+                         {option}"
                     );
                     return Ok(nothing);
                 }
@@ -158,14 +158,15 @@ impl Purpose {
         let is_taken = error.kind() == ErrorKind::AddrInUse;
         if is_taken && !is_given {
             tracing::warn!(
-                "{lacking}: another server has {address}, {offset} above the clients' port; {option} \
-                 gives them another, or `no`"
+                "{lacking}: {address} (client port + {offset}) is in use; set {option} to another \
+                 port, or to `no`"
             );
             return Ok(());
         }
-        let why = if is_taken { "another server has it".to_owned() } else { error.to_string() };
+        let why = if is_taken { "the port is in use".to_owned() } else { error.to_string() };
         Err(format!(
-            "cannot {doing} at {address}: {why}; {option} gives another port, or `no` for none"
+            "cannot {doing} at {address}: {why}; set {option} to another port, or to `no` to \
+             disable it"
         ))
     }
 }

@@ -51,8 +51,8 @@ pub fn drain(shared: &Shared, threads: &[JoinHandle<()>]) {
     }
     if closed > 0 {
         tracing::warn!(
-            "closed {closed} clients that did not take their replies, or waited for what only a majority \
-             of the nodes, or another server, could answer"
+            "closed {closed} clients that were not reading their replies, or were waiting for a \
+             quorum or another server"
         );
     }
 }

@@ -157,7 +157,7 @@ async fn meet_all(mut arrivals: Receiver<Arrival>, host: Rc<Host>) {
             oldest.abort();
             host.refuse(
                 address,
-                "too many have come since who have not finished their handshakes either",
+                "too many handshakes are pending",
             );
         }
         let host = Rc::clone(&host);
@@ -271,14 +271,14 @@ fn reason(error: &rustls::Error) -> String {
             | Alert::CertificateUnknown
             | Alert::CertificateExpired,
         ) => format!(
-            "it does not believe this node's certificate ({error}): it needs the authority's, the name \
-             it connects to must be in the certificate, and that must not have ended"
+            "it rejected this node's certificate ({error}): check that it trusts the CA, that the \
+             certificate covers the host name, and that it has not expired"
         ),
         rustls::Error::NoCertificatesPresented => {
             "it has no certificate, and --tls-auth-clients is yes".to_owned()
         }
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "its certificate is of no authority in --tls-ca-cert-file".to_owned()
+            "its certificate is not signed by a CA in --tls-ca-cert-file".to_owned()
         }
         error => error.to_string(),
     }

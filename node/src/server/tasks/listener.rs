@@ -77,7 +77,7 @@ pub fn listen(socket: Socket, backlog: u32) -> io::Result<std::net::TcpListener>
 
 fn refusal(address: SocketAddr, error: &io::Error) -> io::Error {
     let hint = match error.kind() {
-        io::ErrorKind::AddrInUse => "; another server has it: stop that, or choose a --port",
+        io::ErrorKind::AddrInUse => "; the port is in use: stop the other server, or choose another --port",
         io::ErrorKind::PermissionDenied => "; ports under 1024 need a privilege",
         _ => "",
     };

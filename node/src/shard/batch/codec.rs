@@ -165,7 +165,7 @@ impl Batch {
         let spec = op.command.spec();
         let is_read = spec.answered_by == AnsweredBy::Read;
         if if is_read { !spec.accepts(op.argv().len()) } else { source == Source::Read } {
-            return Err(unreadable(format_args!("{} is no read", spec.name)));
+            return Err(unreadable(format_args!("{} is not a read", spec.name)));
         }
         self.note_database(op.db);
         if source == Source::Read {
@@ -353,7 +353,7 @@ impl Batch {
         } else if let Some(ends) = &mut self.split {
             ends.extend(take_list(&mut rest)?.into_iter().map(|end| end as usize));
             if ends.last().is_some_and(|end| *end > rest.len()) || !ends.is_sorted() {
-                return Err(unreadable("replies that end behind the end"));
+                return Err(unreadable("replies extend past the end of the message"));
             }
         }
         self.replies.extend_from_slice(rest);

@@ -29,8 +29,8 @@ const LONG_SOURCE_BYTES: u32 = 32 << 10;
 pub(crate) const STEPS: isize = 2048;
 
 const DEFIES_TRIAL: WireError = WireError::Static(
-    "TIMELIMIT a tenant's transaction cannot have long commands and go on behind ROLLBACK, BRANCH or ADOPT: send \
-     that command by itself",
+    "TIMELIMIT a tenant's transaction cannot contain long commands and continue after ROLLBACK, \
+     BRANCH or ADOPT: send that command by itself",
 );
 
 const SHUT_OUT: WireError = WireError::Static(

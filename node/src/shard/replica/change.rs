@@ -59,7 +59,7 @@ impl Changing {
             other.is_replaced.fetch_or(is_replaced, Ordering::Relaxed);
             let is_news = !address.is_empty() && other.node != node && changes.waiting.insert(node);
             if is_news {
-                tracing::info!("node {node} waits to be taken in: {other} first");
+                tracing::info!("node {node} is waiting to be added: {other} first");
             }
             return None;
         }
@@ -87,8 +87,8 @@ impl Changing {
 impl std::fmt::Display for Newcomer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.address.is_empty() {
-            true => f.write_str("an earlier change of members is brought to its end"),
-            false => write!(f, "node {} is taken in", self.node),
+            true => f.write_str("an earlier membership change must complete"),
+            false => write!(f, "node {} must be added", self.node),
         }
     }
 }
@@ -112,14 +112,14 @@ impl Newcomer {
                 (look.leads(), answered, matched, look.last().unwrap_or_default())
             };
             if !leads {
-                return Err("this node does not lead any more".to_owned());
+                return Err("this node is no longer the leader".to_owned());
             }
             seen = answered.map_or(seen, |at| seen.max(at));
             if matched != had {
                 (moved, had) = (runtime::now(), matched);
             }
             let Some(replica) = replica.upgrade() else {
-                return Err("the group is gone".to_owned());
+                return Err("the Raft group is gone".to_owned());
             };
             moved = moved.max(replica.retention.offers.got_further(self.node).unwrap_or(moved));
             let lately = replica.timeouts.allow(ANSWERED_WITHIN, 3);
@@ -128,7 +128,7 @@ impl Newcomer {
                 return Ok(());
             }
             if self.is_replaced.load(Ordering::Relaxed) {
-                return Err("another node has come in its place".to_owned());
+                return Err("another node has replaced it".to_owned());
             }
             let lost_after = replica.timeouts.allow(LOST_AFTER, 3);
             if runtime::now() - seen > lost_after {
@@ -137,7 +137,7 @@ impl Newcomer {
             if runtime::now() - moved > STUCK_AFTER {
                 replica.membership.changing.note_stuck(self.node, replica.executor.now());
                 let s = STUCK_AFTER.as_secs();
-                return Err(format!("it has taken nothing for {s} s: its own log says why"));
+                return Err(format!("it has made no progress for {s} s: its own log says why"));
             }
             drop(replica);
             runtime::sleep(RETRY).await;
@@ -179,7 +179,7 @@ async fn take_in(
 /// Formats the replaced members as a log suffix.
 fn in_place_of(gone: &BTreeSet<NodeId>) -> String {
     let each: Vec<String> = gone.iter().map(NodeId::to_string).collect();
-    if each.is_empty() { String::new() } else { format!(", in the place of {}", each.join(", ")) }
+    if each.is_empty() { String::new() } else { format!(", replacing {}", each.join(", ")) }
 }
 
 impl Replica {
@@ -223,7 +223,7 @@ impl Replica {
     fn tell_admitted(&self, node: NodeId, gone: &BTreeSet<NodeId>) {
         let voters = self.members().iter().filter(|member| member.is_voter).count();
         tracing::info!(
-            "node {node} is a voter{} now{}: {} of {voters} must be there from here on",
+            "node {node} is a voter{} now{}: the quorum is {} of {voters}",
             self.among_shards(),
             in_place_of(gone),
             voters / 2 + 1
@@ -246,9 +246,9 @@ impl Replica {
         let within = self.timeouts.allow(READDRESS, 2);
         let asked = self.ask(move |consensus| async move {
             let agreed = runtime::within(within, consensus.readdress(moved)).await;
-            agreed.unwrap_or_else(|| Err(format!("not agreed within {} s", within.as_secs())))
+            agreed.unwrap_or_else(|| Err(format!("not committed within {} s", within.as_secs())))
         });
-        asked.await.unwrap_or_else(|| Err("the group has stopped".to_owned()))
+        asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned()))
     }
 
     /// On the leader: removes a member permanently; it can return only by joining again. A leader
@@ -260,7 +260,7 @@ impl Replica {
     pub async fn remove(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
         let members = self.members();
         if !self.leads() {
-            return Err("only the leader can take a member out".to_owned());
+            return Err("only the leader can remove a member".to_owned());
         }
         let Some(leaves) = members.iter().find(|member| member.node == node) else {
             return Err(format!("there is no member {node}"));
@@ -276,14 +276,14 @@ impl Replica {
             let removed = runtime::within(within, consensus.remove(node)).await;
             removed.unwrap_or_else(|| {
                 Err(format!(
-                    "not agreed within {} s; it may yet be: look at CAIRN.RAFT STATUS",
+                    "not committed within {} s, but it may still commit: check CAIRN.RAFT STATUS",
                     within.as_secs()
                 ))
             })
         });
-        let removed = asked.await.unwrap_or_else(|| Err("the group has stopped".to_owned()));
+        let removed = asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned()));
         if removed.is_ok() {
-            tracing::info!("node {node} was taken out{}", self.among_shards());
+            tracing::info!("node {node} was removed{}", self.among_shards());
         }
         removed
     }
@@ -305,13 +305,13 @@ impl Replica {
             }
         }
         if there + away.len() == 0 {
-            return Err("the last voter cannot be taken out".to_owned());
+            return Err("the last voter cannot be removed".to_owned());
         }
         if there <= away.len() {
             return Err(format!(
-                "without node {node} nothing could be agreed on: of the voters that would stay \
-                 {there} are there, and {} do not answer or do not keep up ({}). Start them, or take them out first; or try \
-                 again, if the leader has just changed",
+                "removing node {node} would lose the quorum: of the remaining voters, {there} are \
+                 up and {} are unreachable or lagging ({}). Start or remove them first; or try \
+                 again if the leader has just changed",
                 away.len(),
                 away.join(", ")
             ));
@@ -331,7 +331,7 @@ impl Replica {
         let weak = Arc::downgrade(self);
         drop(self.ask(move |consensus| async move {
             if let Err(error) = consensus.end_change().await {
-                tracing::warn!("a change of members could not be brought to its end: {error}");
+                tracing::warn!("a membership change could not be completed: {error}");
                 // Back off before the next attempt.
                 runtime::sleep(RETRY).await;
             }

@@ -49,7 +49,7 @@ impl Replica {
         }
         let full = self.full_medium();
         if let Some(why) = full.filter(|why| self.said_full.is_news(self.executor.now(), why)) {
-            tracing::error!("{why}; no more is written than there is room for until there is some");
+            tracing::error!("{why}; writes are limited to what fits until space is freed");
         }
     }
 
@@ -76,11 +76,11 @@ impl Replica {
             return Some("it was taken out of its cluster".to_owned());
         }
         if !self.is_voter() {
-            return Some("it is no voter yet: it is being filled".to_owned());
+            return Some("it is not a voter yet: it is still syncing".to_owned());
         }
         let full =
             if self.is_medium_full() || self.log.is_short() { self.full_medium() } else { None };
-        let missed = || self.is_missed().then(|| "it leads, and no majority answers it".to_owned());
+        let missed = || self.is_missed().then(|| "it is the leader, but no majority answers it".to_owned());
         full.or_else(missed)
     }
 
@@ -100,7 +100,7 @@ impl Replica {
             self.successor(None).filter(|best| self.leads() && best.matched >= Some(applied));
         let Some(next) = next else { return false };
         *made_way = Some(now);
-        tracing::warn!("node {} is to lead: the disk of this one is full", next.node);
+        tracing::warn!("transferring leadership to node {}: this node's disk is full", next.node);
         self.hand_to(next.node);
         true
     }

@@ -54,10 +54,10 @@ impl Default for Role {
 fn tell_of_majority(is_missed: bool) {
     match is_missed {
         true => tracing::warn!(
-            "this node leads, and no majority of the members answers it: nothing is written or read \
-             until one does (CAIRN.RAFT STATUS tells who was heard when)"
+            "this node is the leader, but no majority of the members answers it: reads and writes \
+             are unavailable until one does (CAIRN.RAFT STATUS shows each member's last contact)"
         ),
-        false => tracing::info!("there is a majority again, or another node to lead it"),
+        false => tracing::info!("the quorum is restored, or another node is the leader"),
     }
 }
 
@@ -204,8 +204,8 @@ impl Replica {
         let next =
             self.successor(None).filter(|best| self.leads() && best.matched >= Some(applied));
         let then = match &next {
-            Some(next) => format!("node {} is to lead, and to send its own", next.node),
-            None => "no other voter could lead, so the member that asked goes without".to_owned(),
+            Some(next) => format!("transferring leadership to node {}, which will send its own", next.node),
+            None => "no other voter could take over, so the member cannot be synced".to_owned(),
         };
         tracing::error!("this node's pool cannot be sent to a member: {damage}; {then}");
         if let Some(next) = next {
@@ -284,7 +284,7 @@ impl Replica {
             return;
         }
         if let Some(why) = consensus.end() {
-            self.stop(format!("raft has ended: {why}; restart the node"));
+            self.stop(format!("raft has stopped: {why}; restart the node"));
         }
     }
 }

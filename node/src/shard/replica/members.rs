@@ -401,8 +401,8 @@ impl Replica {
         let is_news = is_out && !self.membership.taken_out.load(Ordering::Relaxed);
         if is_news && self.shard == ShardId::FIRST {
             tracing::warn!(
-                "this node was taken out of its cluster: it takes no commands any more. To have it \
-                 join again, start it with an empty --dir"
+                "this node was removed from its cluster: it no longer accepts commands. To \
+                 rejoin, start it with an empty --dir"
             );
         }
         self.membership.taken_out.store(is_out, Ordering::Relaxed);

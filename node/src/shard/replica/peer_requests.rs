@@ -15,10 +15,10 @@ use crate::shard::replica::Replica;
 use crate::transport::{self, BoxFuture};
 
 /// The error of a member whose data was reverted to an earlier state.
-const REVERTED: &str = "entries that this node had acknowledged to its leader are gone: what lies in \
-                        its --dir is older than what it last ran with (a restored copy, or a machine \
-                        put back to a snapshot?); start it with an empty --dir, and it joins again as \
-                        a new member";
+const REVERTED: &str = "entries that this node had acknowledged to its leader are gone: the data \
+                        in its --dir is older than what it last ran with (a restored copy, or a \
+                        machine reverted to a snapshot?); start it with an empty --dir, and it \
+                        joins again as a new member";
 
 /// Returns a request's commit index, or 0, and whether it is in the leader's own term.
 fn agreed_by(request: &Request) -> (u64, bool) {
@@ -72,7 +72,7 @@ impl Replica {
             _ => false,
         };
         if is_refused {
-            return unavailable("what is agreed cannot be applied for now");
+            return unavailable("committed entries cannot be applied for now");
         }
         if let Request::Append(append) = &request
             && !append.entries.is_empty()
@@ -82,10 +82,10 @@ impl Replica {
             return unavailable(&refusal.to_string());
         }
         if self.abstains(&request) {
-            return unavailable("started a moment ago: earlier promises may still bind");
+            return unavailable("just started: earlier leases may still be valid");
         }
         let Some(consensus) = self.consensus.get() else {
-            return unavailable("the group is starting");
+            return unavailable("the Raft group is starting");
         };
         if let Request::SnapshotBegin(_) | Request::SnapshotChunk(_) | Request::SnapshotEnd(_) =
             request
@@ -112,7 +112,7 @@ impl Replica {
         let replica = Arc::clone(self);
         Box::pin(async move {
             let reply = answer.await.unwrap_or_else(|_| {
-                Err(transport::refused(RefusedCode::Failed, "failed inside; see the node's log"))
+                Err(transport::refused(RefusedCode::Failed, "internal error; see the node's log"))
             });
             if is_promise && !replica.log.has_taken_over() {
                 replica.take_over_log().await?;
@@ -141,7 +141,7 @@ impl Replica {
             Ok(Ok(())) => return Ok(()),
             // Otherwise the node would look healthy until the next append.
             Ok(Err(error)) if error != LogError::Closed => {
-                self.stop(format!("what the log holds could not be made durable: {error}"));
+                self.stop(format!("the log could not be made durable: {error}"));
             }
             _ => {}
         }
@@ -162,7 +162,7 @@ impl Replica {
     ) -> impl Future<Output = Result<Vote, String>> + Send + 'static {
         let asked =
             self.ask(move |consensus| async move { consensus.install(imported, vote).await });
-        async move { asked.await.unwrap_or_else(|| Err("the group has stopped".to_owned())) }
+        async move { asked.await.unwrap_or_else(|| Err("the Raft group has stopped".to_owned())) }
     }
 
     /// Runs `ask` on the executor with the group's consensus, and awaits its result.

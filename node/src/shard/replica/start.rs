@@ -124,8 +124,8 @@ impl Replica {
         let on_error = Arc::new(move |what: &str, error: &LogError| {
             if let Some(replica) = weak.upgrade() {
                 replica.stop(format!(
-                    "{what}: {error}; writes are refused until the node is restarted on a working \
-                     medium"
+                    "{what}: {error}; writes are refused until the node is restarted on a healthy \
+                     device"
                 ));
             }
         });

@@ -291,9 +291,9 @@ impl Replica {
             let most_bytes = engine.store().capacity_bytes_max();
             if limit_bytes > most_bytes {
                 tracing::warn!(
-                    "the shard's memory limit is {limit_bytes} bytes now, and this process can map \
-                     {most_bytes} of its pool: restart it with a larger --memory, or its pool is full \
-                     while others have room"
+                    "the shard's memory limit is {limit_bytes} bytes now, and this process can \
+                     map {most_bytes} of its pool: restart it with a larger --memory, or its pool \
+                     will fill up before the other replicas'"
                 );
             }
             engine.store_mut().set_capacity_bytes(capacity_bytes);

@@ -259,7 +259,7 @@ impl CommitterThread {
         self.bell.ask(|asked| asked.stop = true);
         match self.handle.join() {
             Ok(outcome) => outcome,
-            Err(_) => Err(StoreError::Stopped("the committing thread panicked".into())),
+            Err(_) => Err(StoreError::Stopped("the checkpointer thread panicked".into())),
         }
     }
 }
@@ -363,9 +363,9 @@ impl Told {
         let Some(at) = leaked.first_at.filter(|_| !self.leak) else { return };
         self.leak = true;
         tracing::error!(
-            "byte {at} of the pool is damaged, and what was deleted there cannot be freed: no data is \
-             lost by that, but its room is; `cairn check --deep` on the stopped node tells how much, \
-             and a pool restored from a backup or a peer has it again"
+            "byte {at} of the pool is damaged, and what was deleted there cannot be freed: no \
+             data is lost, but the space is leaked; `cairn check --deep` on the stopped node \
+             tells how much, and a pool restored from a backup or a peer recovers it"
         );
     }
 }
@@ -510,8 +510,8 @@ impl Worker {
     fn or_stop(&self, worked: Result<(), StoreError>) -> Result<(), StoreError> {
         worked.inspect_err(|error| {
             self.replica.stop(format!(
-                "the pool could not be committed: {error}; what was acknowledged is in the log: \
-                 restart the node on a working medium"
+                "the pool could not be checkpointed: {error}; acknowledged writes are in the log: \
+                 restart the node on a healthy device"
             ));
         })
     }
@@ -551,7 +551,7 @@ impl Worker {
 
     fn evacuate(&mut self, last_resort: bool) -> Progress {
         self.replica.evacuate(&mut self.pass, last_resort).unwrap_or_else(|error| {
-            tell_once(&mut self.told.evacuation, "evacuation was given up", &error);
+            tell_once(&mut self.told.evacuation, "compaction was aborted", &error);
             self.replica.abandon_evacuation(&mut self.pass);
             Progress::Done
         })
@@ -591,7 +591,7 @@ impl Worker {
     fn has_room(&mut self, wanted: Option<&Demand>) -> bool {
         let Some(wanted) = wanted else { return !self.replica.read().store().is_cramped() };
         self.replica.look_for_room(wanted).unwrap_or_else(|error| {
-            tell_once(&mut self.told.room, "not all room of the pool can be found", &error);
+            tell_once(&mut self.told.room, "some of the pool's free space cannot be found", &error);
             // Do not leave writers waiting forever.
             true
         })
@@ -636,7 +636,7 @@ impl Worker {
             self.replica.ask_medium();
         }
         if let Err(error) = self.commits.committer.sweep(SWEEP_EXTENTS) {
-            tell_once(&mut self.told.sweep, "old slab records stay where they are", &error);
+            tell_once(&mut self.told.sweep, "old slab records were not relocated", &error);
         }
         Ok(())
     }
@@ -648,7 +648,7 @@ impl Worker {
                 Ok(true) if !self.is_asked.load(Ordering::Acquire) => std::thread::yield_now(),
                 Ok(_) => return,
                 // Only space is lost. The store backs off before retrying.
-                Err(error) => return tracing::warn!("{error}: its free end is kept for now"),
+                Err(error) => return tracing::warn!("{error}: its unused tail is not released for now"),
             }
         }
     }
@@ -701,7 +701,7 @@ impl Worker {
         }
         self.replica.reclaim().unwrap_or_else(|error| {
             if let StoreError::Corrupt(_) = error {
-                tell_once(&mut self.told.reclaiming, "what is deleted is not freed", &error);
+                tell_once(&mut self.told.reclaiming, "deleted data is not being reclaimed", &error);
             }
             // Freeing itself needs space, which later checkpoints may provide.
             false

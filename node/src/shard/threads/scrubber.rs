@@ -308,9 +308,9 @@ impl Worker {
         let mem = engine.store().mem_arc();
         let path = mem.media().path().map_or_else(String::new, |path| path.display().to_string());
         tracing::error!(
-            "block at byte {at} of the pool {path} is damaged: what lies in it answers CORRUPT, the \
-             rest is served; stop the node, run `cairn check --deep` and restore the data that it \
-             names"
+            "block at byte {at} of the pool {path} is damaged: access to it fails with CORRUPT, \
+             other data is served; stop the node, run `cairn check --deep` and restore the data \
+             that it names"
         );
     }
 

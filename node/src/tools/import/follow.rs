@@ -47,7 +47,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
     let mut load = Load::begin(args, Postponed::Keys)?;
     let spool = Spool::create(&args.temp)?;
     let mut report = Report::new(args.quiet, None);
-    report.say(|| format!("{}:{} makes its data ready", source.host, source.port));
+    report.say(|| format!("{}:{} is preparing its snapshot", source.host, source.port));
     let (link, snapshot) = Link::begin(source, &progress)?;
     if let Some(len) = snapshot.len {
         report.finish();
@@ -70,7 +70,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
             None => read.map_err(|why| format!("{name}: {why}")),
         };
         if let Some(why) = done.failed.clone().or(read.err()) {
-            return Err(format!("{why}. What came before is in the target: {}", done.keys()));
+            return Err(format!("{why}. Already in the target: {}", done.keys()));
         }
         report.finish();
         if !args.quiet {
@@ -78,7 +78,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
         }
         let mut from = file.into_source();
         if snapshot.len.is_none() {
-            from.take(MARK_BYTES as u64).ok_or("the source's data end before their mark")?;
+            from.take(MARK_BYTES as u64).ok_or("the source's data ends before its end marker")?;
         }
         let (held, from) = from.into_parts();
         Follower::new(args, source, &progress, &spool, scripts)?.run(held, from)
@@ -87,7 +87,7 @@ pub(super) fn follow(args: &ImportArgs, source: &SourceServer) -> Result<(), Str
     // The receiver polls the flag several times a second.
     let _ = receiver.join();
     let is_right = deadlines::put_right(&args.node).map_err(|why| {
-        format!("{why}. Keys that should expire are kept in the target: begin again with --replace")
+        format!("{why}. Keys that should expire are kept in the target: start over with --replace")
     });
     match (moved, is_right) {
         (Err(why), Err(more)) => Err(format!("{why}. {more}")),
@@ -150,8 +150,8 @@ impl<'a> Follower<'a> {
         let report = Report::new(args.quiet, None);
         if !args.quiet {
             remark(&format!(
-                "It follows what is written to {}:{} now. Stop the writers there, or order CLIENT PAUSE \
-                 60000 WRITE;\nwait for 0 bytes behind, and point the clients to {}. Ctrl-C ends this.",
+                "Now following writes to {}:{}. Stop the writers there, or run CLIENT PAUSE 60000 \
+                 WRITE;\nwait for 0 bytes behind, and point the clients to {}. Ctrl-C ends this.",
                 source.host,
                 source.port,
                 target.place()
@@ -182,7 +182,7 @@ impl<'a> Follower<'a> {
             if let Some(why) =
                 self.target.keep(self.translator.target_db, &self.progress.is_ended)?
             {
-                self.report.announce(&format!("{why}. It was connected to anew"));
+                self.report.announce(&format!("{why}. Reconnected"));
             }
             let taken = self.hand_on(&held)?;
             held.drain(..taken);
@@ -221,11 +221,12 @@ impl<'a> Follower<'a> {
         let ahead = match self.behind {
             Some(0) => None,
             Some(bytes) => Some(format!("was {} ahead", human_bytes(bytes))),
-            None => Some("did not say how far it is".to_owned()),
+            None => Some("did not report its replication offset".to_owned()),
         };
         if let Some(ahead) = ahead {
             return Err(format!(
-                "it was ended while {source} {ahead}: the last writes there may not be in {}",
+                "the import was stopped while {source} {ahead}: the last writes there may not be \
+                 in {}",
                 self.target.place()
             ));
         }
@@ -252,7 +253,7 @@ impl<'a> Follower<'a> {
             let used = self.decoder.decode(rest, &mut frames, 1);
             let used = used.map_err(|error| {
                 format!(
-                    "{}:{} sends what is no request: {error}",
+                    "{}:{} sent an invalid request: {error}",
                     self.source.host, self.source.port
                 )
             })?;
@@ -314,7 +315,7 @@ impl<'a> Follower<'a> {
         };
         let behind = match self.behind {
             Some(bytes) => format!("{bytes} bytes behind"),
-            None => "the source does not say how far it is".to_owned(),
+            None => "the source does not report its replication offset".to_owned(),
         };
         let text =
             format!("{behind}, {}", counted(self.writes, "write followed", "writes followed"));

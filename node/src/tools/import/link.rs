@@ -152,7 +152,7 @@ impl Link {
         let place = self.place();
         match answer.strip_prefix('-') {
             Some(error) => format!(
-                "{place} does not take this for a replica: {}",
+                "{place} refused the replication request: {}",
                 error.strip_prefix("ERR ").unwrap_or(error)
             ),
             None => format!("{place} answers PSYNC with '{}'", answer.escape_debug()),
@@ -203,7 +203,7 @@ impl Link {
                 Err(_) => {}
             }
             if self.held.len() > LINE_BYTES_MAX && !self.held.contains(&b'\n') {
-                return Err(format!("{} answers PSYNC with a line without an end", self.place()));
+                return Err(format!("{} answers PSYNC with an unterminated line", self.place()));
             }
         }
     }
@@ -235,7 +235,7 @@ impl Link {
         }
         let pushed = spool.push(bytes);
         pushed.map_err(|error| {
-            format!("what {} sends cannot be kept: {error}; choose another --temp", self.place())
+            format!("cannot buffer the data from {}: {error}; choose another --temp", self.place())
         })?;
         match &mut self.phase {
             Phase::Writes => self.received += bytes.len() as u64,
@@ -277,7 +277,8 @@ impl Link {
         let place = self.place();
         if !matches!(self.phase, Phase::Writes) {
             return Err(format!(
-                "the connection to {place} broke before all of its data had come: {why}. Begin again"
+                "the connection to {place} broke before all of its data had arrived: {why}. Start \
+                 over"
             ));
         }
         let start = clock::now();
@@ -296,15 +297,16 @@ impl Link {
         let answer = self.ask_for(&id, &offset)?;
         let Some(rest) = answer.strip_prefix("+CONTINUE") else {
             return Err(format!(
-                "the connection to {place} broke ({why}), and it has not kept what was written since: \
-                 begin again with --replace, and with a larger repl-backlog-size there"
+                "the connection to {place} broke ({why}), and its backlog no longer has the \
+                 missed writes: start over with --replace, and with a larger repl-backlog-size \
+                 there"
             ));
         };
         if !rest.trim().is_empty() {
             rest.trim().clone_into(&mut self.id);
         }
         let away = start.elapsed().as_secs_f64();
-        let news = format!("the connection to {place} broke ({why}) and goes on after {away:.1} s");
+        let news = format!("the connection to {place} broke ({why}) and resumed after {away:.1} s");
         self.progress.news.lock().push(news);
         let held = std::mem::take(&mut self.held);
         self.accept(&held, spool)

@@ -74,7 +74,7 @@ fn import_rdb(args: &ImportArgs, part: Part) -> Result<(), String> {
     if let Err(why) = read {
         let there = match args.check {
             true => "Nothing was written".to_owned(),
-            false => format!("What came before is in the target: {}", done.keys()),
+            false => format!("Already in the target: {}", done.keys()),
         };
         // Prefer the target's error, since it is why reading stopped.
         return Err(format!("{}. {there}", done.failed.unwrap_or(why)));
@@ -255,7 +255,7 @@ impl Load {
     /// Handles a value that cannot be imported.
     fn send_none(&mut self, value: &FileValue, key: &str) -> Result<(), String> {
         let why = match value {
-            FileValue::Module(module) => format!("is of the type {module}, which a module has"),
+            FileValue::Module(module) => format!("has the module type {module}"),
             FileValue::Array => "is an array".to_owned(),
             FileValue::TooLong(len) => {
                 format!("has {} in one value, and a request may have 512 MiB", human_bytes(*len))
@@ -271,7 +271,7 @@ impl Load {
             self.tally.skip(what);
             return Ok(());
         }
-        Err(format!("{what}: leave out what Cairn cannot hold with --skip-unsupported"))
+        Err(format!("{what}: skip unsupported data with --skip-unsupported"))
     }
 
     /// Waits until the target has acknowledged everything sent.
@@ -313,14 +313,14 @@ impl Loaded {
         if self.libraries > 0 {
             said += &format!(
                 ", {}",
-                counted(self.libraries, "library of functions", "libraries of functions")
+                counted(self.libraries, "function library", "function libraries")
             );
         }
         said += &format!(", in {:.1} s", took.as_secs_f64());
         for (count, what) in [
             (self.expired, "had expired"),
-            (load(&self.tally.kept), "were there already and were kept"),
-            (load(&self.tally.skipped), "could not be held by Cairn and were left out"),
+            (load(&self.tally.kept), "already existed and were kept"),
+            (load(&self.tally.skipped), "could not be stored by Cairn and were left out"),
         ] {
             if count > 0 {
                 said += &format!("; {count} {what}");
@@ -361,7 +361,7 @@ impl Libraries {
         }
         match peer.receive()? {
             Value::Error(text) if !replaces && text.ends_with("already exists") => Ok(()),
-            Value::Error(text) => Err(format!("a library of functions: {}", peer.refused(&text))),
+            Value::Error(text) => Err(format!("a function library: {}", peer.refused(&text))),
             _ => Ok(()),
         }
     }
@@ -371,8 +371,8 @@ impl Libraries {
 fn check_empty(peer: &mut Peer, existing: ImportExisting) -> Result<(), String> {
     match (databases_with_keys(peer)?.len(), existing) {
         (1.., ImportExisting::Refuse) => Err(format!(
-            "{} holds keys already: --replace gives those that are in the source too the source's values, \
-             --keep leaves them as they are",
+            "{} holds keys already: --replace overwrites those that are also in the source, \
+             --keep leaves them unchanged",
             peer.place
         )),
         _ => Ok(()),

@@ -36,7 +36,7 @@ impl PrivateNode {
         memory_bytes: u64,
         databases: u64,
     ) -> Result<PrivateNode, String> {
-        let failed = |error| format!("cannot start the process that loads the data: {error}");
+        let failed = |error| format!("cannot start the loader process: {error}");
         let secret = entropy::secret_32().map_err(failed)?;
         let password: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         let log = dir.join("stderr");
@@ -102,7 +102,7 @@ impl PrivateNode {
         drop(peer);
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
         signalled
-            .map_err(|error| format!("cannot stop the process that loads the data: {error}"))?;
+            .map_err(|error| format!("cannot stop the loader process: {error}"))?;
         match self.child.wait() {
             Ok(status) if status.success() => Ok(()),
             _ => Err(self.last_words()),
@@ -113,7 +113,7 @@ impl PrivateNode {
         let status = self.child.wait().map_or_else(|error| error.to_string(), |it| it.to_string());
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let last = log.lines().next_back().unwrap_or("it logged nothing; memory may have run out");
-        format!("the process that loads the data has ended ({status}): {last}")
+        format!("the loader process has ended ({status}): {last}")
     }
 }
 

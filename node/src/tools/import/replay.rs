@@ -101,7 +101,7 @@ impl Replay<'_> {
                 Err(AofError::Io(error)) => return Err(error.to_string()),
                 Err(AofError::Corrupt) => {
                     return Err(format!(
-                        "it is corrupt after byte {}; `redis-check-aof --fix` cuts it off there",
+                        "it is corrupt after byte {}; `redis-check-aof --fix` truncates it there",
                         reader.valid_bytes
                     ));
                 }

@@ -51,7 +51,7 @@ impl Spool {
     /// The file cannot be created.
     pub(super) fn create(dir: &Path) -> Result<Arc<Spool>, String> {
         let failed = |error: io::Error| {
-            format!("cannot make a file in {}: {error}; choose another --temp", dir.display())
+            format!("cannot create a file in {}: {error}; choose another --temp", dir.display())
         };
         let file = unnamed(dir).map_err(failed)?;
         Ok(Arc::new(Spool { file, state: Mutex::default(), arrived: Condvar::new() }))

@@ -42,8 +42,8 @@ pub fn load_redis_files(settings: &Settings, source: &Source, dir: &Path) -> Res
     };
     loaded.map_err(|why| {
         let if_full = format!(
-            "the data do not fit in the memory limit of {}, or on the disk; raise --memory (maxmemory), or free \
-             disk space",
+            "the data does not fit in the memory limit of {}, or on the disk; raise --memory \
+             (maxmemory), or free disk space",
             human_bytes(limit_bytes)
         );
         // The server's flag takes a value.

@@ -370,9 +370,9 @@ fn is_passing(text: &str) -> bool {
 pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
     if text.starts_with("OOM") {
         return format!(
-            "{place}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory and a \
-             restart) and import again: --replace writes all keys anew, --keep only those that are not \
-             there yet"
+            "{place}: {what}: {MEMORY_IS_FULL}. Give it more (CONFIG SET maxmemory, or --memory \
+             and a restart) and import again: --replace writes all keys again, --keep only those \
+             that are not there yet"
         );
     }
     if text.starts_with("DB index is out of range") {
@@ -380,7 +380,7 @@ pub(super) fn refusal(place: &str, what: &str, text: &str) -> String {
     }
     if text.starts_with("Bad data format") || text.ends_with("cannot be restored yet") {
         return format!(
-            "{place}: {what}: {text}. Leave out what it cannot hold with --skip-unsupported"
+            "{place}: {what}: {text}. Skip unsupported data with --skip-unsupported"
         );
     }
     format!("{place}: {what}: {text}")
@@ -397,7 +397,7 @@ impl Requests<'_> {
         let (mut frames, bytes) = (Frames::new(), &batch.requests[..]);
         let mut decoder = RequestDecoder::new(Limits::AUTHENTICATED);
         let decoded = decoder.decode(bytes, &mut frames, batch.count as usize);
-        decoded.map_err(|error| format!("a request that is none: {error}"))?;
+        decoded.map_err(|error| format!("invalid request: {error}"))?;
         Ok(Requests { frames, bytes })
     }
 

@@ -57,7 +57,7 @@ impl Databases {
             self.known.insert(db.cast_unsigned(), true);
             return Ok(());
         }
-        Err(of_name("the target does not tell its number".to_owned()))
+        Err(of_name("the target does not report its number".to_owned()))
     }
 
     /// Maps a database number in the file to the target's number.
@@ -233,7 +233,8 @@ impl Translator {
                 Ok(Some(1))
             }
             (has, _) => Err(format!(
-                "{}, and the source has brought keys out of it by {}: begin again with --replace",
+                "{}, and the source has transferred keys from it with {}: start over with \
+                 --replace",
                 lacking(if has { to } else { from }),
                 word(0).escape_ascii()
             )),

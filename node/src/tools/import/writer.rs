@@ -94,5 +94,5 @@ impl Writer {
 }
 
 fn unclear(why: &str) -> String {
-    format!("{why}. Nobody knows which of the last writes it has: begin again with --replace")
+    format!("{why}. It is unknown which of the last writes it has: start over with --replace")
 }

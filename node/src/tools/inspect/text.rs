@@ -24,10 +24,11 @@ pub(super) fn render(findings: &Findings) -> String {
             Some(pid) if is_first => out.line(
                 "node",
                 &format!(
-                    "runs with pid {pid}: only what holds still is shown; stop it to see the rest"
+                    "running with pid {pid}: only static information is shown; stop it to see the \
+                     rest"
                 ),
             ),
-            None if is_first => out.line("node", "does not run"),
+            None if is_first => out.line("node", "not running"),
             _ => {}
         }
         pool(&mut out, found);
@@ -58,7 +59,7 @@ fn pool(out: &mut Page, found: &PoolFindings) {
     );
     if let Some((path, bytes)) = &found.incoming {
         let size = human_bytes(*bytes);
-        out.line("not yet arrived", &format!("{size} of a peer's pool, in {}", path.display()));
+        out.line("incomplete transfer", &format!("{size} of a peer's pool, in {}", path.display()));
     }
     superblocks(out, found);
 }
@@ -101,7 +102,7 @@ fn superblocks(out: &mut Page, found: &PoolFindings) {
     let newest = found.newest();
     for (number, copy) in found.copies.iter().enumerate() {
         let is_used = newest.is_some_and(|(used, _)| used == number);
-        let used = if is_used { ", the one that counts" } else { "" };
+        let used = if is_used { ", active" } else { "" };
         out.title(&format!("superblock {number} at byte {}{used}", copy.offset));
         match &copy.content {
             Copy::Bad(why) => out.line("damaged", why),
@@ -122,10 +123,10 @@ fn fields(out: &mut Page, copy: &CopyLook, s: &Superblock, is_used: bool) {
     out.line("epoch", &epoch_text(s.epoch));
     let stop = match (is_used, s.ceiling == s.epoch) {
         (false, _) => "",
-        (true, true) => "; the node stopped in order",
-        (true, false) => "; the node runs, or was killed",
+        (true, true) => "; the node shut down cleanly",
+        (true, false) => "; the node is running, or was killed",
     };
-    out.line("epochs set aside to", &format!("{}{stop}", s.ceiling));
+    out.line("epochs reserved to", &format!("{}{stop}", s.ceiling));
     out.line("root at byte", &s.root.to_string());
     out.line("applied", &format!("entry {} of term {}", s.applied.1, s.applied.0));
     out.line("clock", &format!("{} ms since 1970", s.clock_ms));
@@ -138,7 +139,7 @@ fn fields(out: &mut Page, copy: &CopyLook, s: &Superblock, is_used: bool) {
 
 fn voids(voids: &[(u64, u64)]) -> String {
     if voids.is_empty() {
-        return "none: no crash's leftovers wait to be wiped".to_owned();
+        return "none: no crash cleanup is pending".to_owned();
     }
     let ranges: Vec<String> =
         voids.iter().map(|(after, upto)| format!("{}-{upto}", after + 1)).collect();
@@ -182,13 +183,13 @@ fn walk(out: &mut Page, report: &Report) {
     let shape = &report.shape;
     space(out, report);
     tables(out, shape);
-    out.title("tries of keys");
+    out.title("key tries");
     out.line("entries a leaf", &format!("{:.1} of 14 on average", shape.mean_leaf_fill()));
     let deepest = shape.depths.iter().rposition(|keys| *keys > 0).unwrap_or(0);
     let depths = shape.depths[..=deepest].iter().enumerate();
     let rows: Vec<Vec<String>> =
         depths.map(|(depth, keys)| numbers(&[depth as u64, *keys])).collect();
-    out.table(&["steps to the leaf", "keys"], &rows);
+    out.table(&["leaf depth", "keys"], &rows);
     snapshots(out, report);
     if report.is_clean() {
         return;
@@ -222,7 +223,7 @@ fn space(out: &mut Page, report: &Report) {
     );
     out.line("free slabs", &format!("{} of 64 KiB", shape.free_slabs));
     let keys = report.keys.max(1);
-    out.line("live bytes a key", &format!("{:.1}", live as f64 / keys as f64));
+    out.line("live bytes per key", &format!("{:.1}", live as f64 / keys as f64));
     if shape.dropped.blocks > 0 {
         let dropped = shape.dropped;
         out.line("dropped trees", &format!("{} still to be freed", human_bytes(dropped.bytes)));
@@ -279,7 +280,7 @@ fn snapshots(out: &mut Page, report: &Report) {
     if report.snapshots.is_empty() {
         return;
     }
-    out.title("snapshots, the newest first");
+    out.title("snapshots, newest first");
     let rows: Vec<Vec<String>> = report
         .snapshots
         .iter()

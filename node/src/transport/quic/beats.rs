@@ -63,7 +63,7 @@ pub(super) async fn beat(
         let (lane, gathering) = (net.beat.runtime.clone(), Gathering { peer, is_over: false });
         lane.spawn(send_all(net, gathering));
     }
-    let stopped = |_| Err(CallError::Broken { to, why: "this node stops".to_owned() });
+    let stopped = |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
     answered.await.unwrap_or_else(stopped)
 }
 

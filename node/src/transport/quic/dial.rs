@@ -69,7 +69,7 @@ pub(super) async fn dial_from(
     places: &[String],
     class: Option<Class>,
 ) -> Result<(Connection, Hello), DialError> {
-    let endpoint = endpoint.ok_or_else(|| DialError::Failed("this node stops".to_owned()))?;
+    let endpoint = endpoint.ok_or_else(|| DialError::Failed("this node is shutting down".to_owned()))?;
     let mut failure = DialError::Failed("there is no address that this node can reach".to_owned());
     let mut found: FuturesUnordered<_> = places.iter().map(|place| resolve(net, place)).collect();
     let (mut waiting, mut tried) = (VecDeque::new(), Vec::new());
@@ -204,7 +204,7 @@ async fn greet(
             judge(&hello, node).map_err(DialError::Refused)?;
             Ok(hello)
         }
-        _ => Err(DialError::Failed("it answered another thing than Hello".to_owned())),
+        _ => Err(DialError::Failed("its reply was not Hello".to_owned())),
     }
 }
 
@@ -257,22 +257,22 @@ pub(super) fn why(error: &ConnectionError) -> String {
     match error {
         // Raised by the verifier in `tls`, on either side.
         error if error.to_string().contains("NotValidForName") => format!(
-            "certificate not accepted ({error}): the node at the address is another than the one \
-             looked for, as after a disk was replaced"
+            "certificate not accepted ({error}): the node at the address is not the expected one, \
+             for example because a disk was replaced"
         ),
         error if is_about_time(error) => format!(
-            "certificate not accepted ({error}): by the clock of the node that judged it, it is not yet \
-             valid or not any more; compare the clocks of both machines, or have others issued"
+            "certificate not accepted ({error}): by the verifying node's clock, it is not yet \
+             valid or has expired; compare the clocks of both machines, or issue new certificates"
         ),
         error if is_about_certificates(error) => format!(
             "certificate not accepted ({error}): give both nodes the same CAIRN_CLUSTER_SECRET, \
-             or certificates of one authority that name them; check that the address is not \
-             another node's"
+             or certificates from one CA that name them; check that the address is not another \
+             node's"
         ),
         ConnectionError::ApplicationClosed(close) if !close.reason.is_empty() => {
             format!("it closed the connection: {}", String::from_utf8_lossy(&close.reason))
         }
-        ConnectionError::Reset => "it was started anew".to_owned(),
+        ConnectionError::Reset => "it was restarted".to_owned(),
         ConnectionError::TimedOut => "it does not answer".to_owned(),
         error => error.to_string(),
     }

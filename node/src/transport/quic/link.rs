@@ -246,13 +246,13 @@ impl Link {
     /// Logs only the first failure, and only for one class, because openraft retries continuously.
     fn tell_failed(&self, failures: u32, why: &str) {
         if self.class == Class::Replication && failures == 0 {
-            tracing::warn!("node {} cannot be reached, and is tried again: {why}", self.node);
+            tracing::warn!("node {} cannot be reached, retrying: {why}", self.node);
         }
     }
 
     fn tell_up(&self, failures: u32) {
         if self.class == Class::Replication && failures > 0 {
-            tracing::info!("node {} is reached again", self.node);
+            tracing::info!("node {} is reachable again", self.node);
         }
     }
 

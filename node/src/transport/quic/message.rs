@@ -63,7 +63,7 @@ impl Inbox {
     pub async fn body(&mut self, envelope: &Envelope) -> Result<Bytes, ReadMessageError> {
         let body = self.take(envelope.body_len()).await?;
         if !self.arrived.is_empty() || self.next().await?.is_some() {
-            let why = "bytes follow what was announced".to_owned();
+            let why = "the message exceeds its declared length".to_owned();
             return Err(WireError::Head { kind: envelope.kind, why }.into());
         }
         Ok(body)

@@ -656,7 +656,7 @@ impl Net {
         if self.is_closed() {
             return Err(unreachable(to, "this node is off the network"));
         }
-        let peer = self.peer(to).ok_or_else(|| unreachable(to, "it is no peer of this node"))?;
+        let peer = self.peer(to).ok_or_else(|| unreachable(to, "it is not a peer of this node"))?;
         match call {
             Call { request: Request::Heartbeat(heartbeat), shard, deadline, .. } => {
                 beats::beat(self, peer, shard, heartbeat, deadline).await
@@ -710,7 +710,7 @@ impl Net {
         };
         let task = self.lane(class).runtime.spawn(asking);
         let _guard = AbortOnDrop(task.abort_handle());
-        let stopped = |_| Err(CallError::Broken { to, why: "this node stops".to_owned() });
+        let stopped = |_| Err(CallError::Broken { to, why: "this node is shutting down".to_owned() });
         task.await.unwrap_or_else(stopped)
     }
 
@@ -755,7 +755,7 @@ impl Net {
         match reply {
             Ok(Reply::Refused(refused)) => Err(CallError::Refused { to, refused }),
             Ok(_) if envelope.request_id != stamp.request_id => {
-                let why = "it answers another request".to_owned();
+                let why = "its reply belongs to another request".to_owned();
                 Err(CallError::BadReply { to, why })
             }
             Ok(reply) => Ok((reply, len_bytes)),
@@ -802,7 +802,7 @@ impl Net {
             Ok((to, reply))
         });
         let _guard = AbortOnDrop(task.abort_handle());
-        let why = "this node stops".to_owned();
+        let why = "this node is shutting down".to_owned();
         task.await.unwrap_or(Err(CallError::Broken { to: nobody, why }))
     }
 }

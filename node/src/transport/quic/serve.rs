@@ -354,7 +354,7 @@ impl Session {
         tokio::spawn(async move {
             let _held = (place, answering);
             let handled = AssertUnwindSafe(this.handle(stamp.shard, request)).catch_unwind().await;
-            let failed = |_| Err(refused(RefusedCode::Failed, "failed inside; see the node's log"));
+            let failed = |_| Err(refused(RefusedCode::Failed, "internal error; see the node's log"));
             let pieces =
                 encode(&stamp, handled.unwrap_or_else(failed).unwrap_or_else(Reply::Refused));
             let len_bytes: usize = pieces.iter().map(Bytes::len).sum();

@@ -183,8 +183,8 @@ fn warn_of_small_buffers(socket: &Socket) {
     if received.min(sent) < UDP_BUFFER_BYTES {
         tracing::warn!(
             "UDP buffers between nodes are {received} and {sent} bytes, {UDP_BUFFER_BYTES} are \
-             wanted or bulk transfers lose packets: set net.core.rmem_max and \
-             net.core.wmem_max to {UDP_BUFFER_BYTES} with sysctl, or give CAP_NET_ADMIN"
+             needed or bulk transfers lose packets: set net.core.rmem_max and net.core.wmem_max \
+             to {UDP_BUFFER_BYTES} with sysctl, or give CAP_NET_ADMIN"
         );
     }
 }

@@ -137,7 +137,7 @@ impl Trunk {
 
     fn why_ended(&self) -> String {
         let reason = self.connection.close_reason();
-        reason.map_or_else(|| "this node stops".to_owned(), |reason| dial::why(&reason))
+        reason.map_or_else(|| "this node is shutting down".to_owned(), |reason| dial::why(&reason))
     }
 
     /// Whether a call waits for that reply.

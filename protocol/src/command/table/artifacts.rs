@@ -36,7 +36,8 @@ pub(super) const ROWS: &[Spec] = &[
     row(Id::ArtifactSeal, "cairn.seal", -2, Flags::WRITE)
         .engine_version(3)
         .keys(WRITTEN)
-        .summary("Makes the connection's draft the key's artifact, once a majority has its bytes.")
+        .summary("Stores the connection's draft as the key's artifact, once it is replicated to a \
+               majority.")
         .complexity("O(N) where N is the size")
         .args(&[KEY, NX]),
     row(Id::ArtifactAdopt, "cairn.adopt", -3, Flags::WRITE)
@@ -44,12 +45,12 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::DANGEROUS)
         .keys(WRITTEN)
         .for_tenants(false)
-        .summary("Makes a file on the node's machine the key's artifact, without a copy.")
+        .summary("Adopts a file on the node's machine as the key's artifact, without copying it.")
         .complexity("O(N) where N is the size")
         .args(&[KEY, Arg::value("path", ArgType::String), NX]),
     row(Id::ArtifactRead, "cairn.read", -4, Flags::READONLY)
         .keys(READ)
-        .summary("Returns bytes of an artifact.")
+        .summary("Returns a byte range of an artifact.")
         .complexity("O(N) where N is the number of bytes")
         .args(&[
             KEY,
@@ -59,7 +60,7 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     row(Id::ArtifactStat, "cairn.stat", 2, Flags::READONLY)
         .keys(READ)
-        .summary("Returns the id, length and checksum of an artifact, and the tier in which this node has it.")
+        .summary("Returns an artifact's ID, length, checksum and storage tier on this node.")
         .complexity("O(1)")
         .args(&[KEY]),
 ];

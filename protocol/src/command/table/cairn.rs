@@ -15,7 +15,7 @@ const NAME: Arg = Arg::value("name", ArgType::String);
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Snapshot, "cairn.snapshot", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands about snapshots of all the data.")
+        .summary("Groups the commands for snapshots of all databases.")
         .complexity("See each subcommand.")
         .help(help::SNAPSHOT),
     // A snapshot is of all databases, so these have no keys.
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Spec] = &[
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
     .reply(Reply::Simple)
     .about(Group::Cairn, SINCE)
-    .summary("Keeps the data as they are now under a name.")
+    .summary("Takes a named snapshot of all databases.")
     .complexity("O(1)")
     .args(&[NAME]),
     Spec::write(
@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Spec] = &[
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT))
     .reply(Reply::Simple)
     .about(Group::Cairn, SINCE)
-    .summary("Forgets a snapshot; what only it kept is freed in the background.")
+    .summary("Deletes a snapshot; its space is reclaimed in the background.")
     .complexity("O(N) where N is the number of snapshots")
     .args(&[NAME]),
     Spec::write(
@@ -65,20 +65,20 @@ pub(super) const ROWS: &[Spec] = &[
     .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
     .reply(Reply::Simple)
     .about(Group::Cairn, SINCE)
-    .summary("Makes the data those of a snapshot again.")
+    .summary("Rolls all data back to a snapshot.")
     .complexity("O(N) where N is the number of snapshots, whatever the data")
     .args(&[NAME, Arg::flag("droplater", "DROPLATER").optional()]),
     Spec::read(Id::SnapshotList, "cairn.snapshot|list", 2, Effort::Short, Shards::Together)
         .within(Id::Snapshot)
         .reply(Reply::Array)
         .about(Group::Cairn, SINCE)
-        .summary("Lists the snapshots, the newest first.")
+        .summary("Lists the snapshots, newest first.")
         .complexity("O(N) where N is the number of snapshots"),
     Spec::read(Id::SnapshotInfo, "cairn.snapshot|info", -2, Effort::Short, Shards::Together)
         .within(Id::Snapshot)
         .reply(Reply::Map)
         .about(Group::Cairn, SINCE)
-        .summary("Says what is known of a snapshot, or of all of them together.")
+        .summary("Describes one snapshot, or totals for all snapshots.")
         .complexity("O(N) where N is the number of snapshots")
         .args(&[NAME.optional()]),
     Spec::server(Id::SnapshotHelp, "cairn.snapshot|help", 2, Timing::InTurn, Shards::Node)
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)"),
     Spec::server(Id::Raft, "cairn.raft", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands about the groups of this node.")
+        .summary("Groups the commands for Raft status and membership.")
         .complexity("See each subcommand.")
         .help(help::RAFT),
     Spec::server(Id::RaftStatus, "cairn.raft|status", 2, Timing::InTurn, Shards::Node)
@@ -98,14 +98,14 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE))
         .reply(Reply::Map)
         .about(Group::Cairn, SINCE)
-        .summary("Says how this node stands in its shard's group.")
+        .summary("Returns this node's Raft state.")
         .complexity("O(N) where N is the number of members"),
     Spec::server(Id::RaftRemove, "cairn.raft|remove", -3, Timing::InTurn, Shards::All(Merge::Ok))
         .within(Id::Raft)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Takes a member, named by its number or address, out of the group for good.")
+        .summary("Permanently removes a member, given its ID or address.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String), Arg::flag("force", "FORCE").optional()]),
     Spec::server(Id::RaftHelp, "cairn.raft|help", 2, Timing::InTurn, Shards::Node)
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)"),
     Spec::server(Id::Layout, "cairn.cluster", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands about how the data lie over shards and nodes.")
+        .summary("Groups the commands for sharding and replica placement.")
         .complexity("See each subcommand.")
         .help(help::LAYOUT),
     Spec::server(Id::LayoutStatus, "cairn.cluster|status", 2, Timing::InTurn, Shards::Node)
@@ -125,14 +125,14 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
         .about(Group::Cairn, SINCE)
-        .summary("Says how the data lie over shards and nodes, as JSON.")
+        .summary("Returns the placement of shards on nodes, as JSON.")
         .complexity("O(N) where N is the number of nodes and shards"),
     Spec::server(Id::LayoutShards, "cairn.cluster|shards", 3, Timing::InTurn, Shards::Node)
         .within(Id::Layout)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Spreads the data over so many shards.")
+        .summary("Reshards the data to the given number of shards.")
         .complexity("O(1) before the answer; then all keys that move are copied")
         .args(&[Arg::value("count", ArgType::Integer)]),
     Spec::server(Id::LayoutReplicas, "cairn.cluster|replicas", 3, Timing::InTurn, Shards::Node)
@@ -148,7 +148,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Empties a node, named by its number or address.")
+        .summary("Moves all replicas off a node, given its ID or address.")
         .complexity("O(1) before the answer; then replicas are copied")
         .args(&[Arg::value("node", ArgType::String)]),
     Spec::server(Id::LayoutUndrain, "cairn.cluster|undrain", 3, Timing::InTurn, Shards::Node)
@@ -156,7 +156,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Lets a node that was being emptied have replicas again.")
+        .summary("Allows replicas on a drained node again.")
         .complexity("O(1)")
         .args(&[Arg::value("node", ArgType::String)]),
     Spec::server(Id::LayoutMove, "cairn.cluster|move", 5, Timing::InTurn, Shards::Node)
@@ -164,7 +164,7 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Has a replica of a shard on another node.")
+        .summary("Moves a shard's replica to another node.")
         .complexity("O(1) before the answer; then the replica is copied")
         .args(&[
             Arg::value("shard", ArgType::Integer),
@@ -180,7 +180,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1)"),
     Spec::server(Id::Backup, "cairn.backup", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands that take a backup; `cairn backup` gives them.")
+        .summary("Groups the commands that `cairn backup` uses.")
         .complexity("See each subcommand.")
         .help(help::BACKUP),
     Spec::server(Id::BackupBegin, "cairn.backup|begin", 2, Timing::InTurn, Shards::Node)
@@ -189,7 +189,7 @@ pub(super) const ROWS: &[Spec] = &[
         .reply(Reply::Map)
         .about(Group::Cairn, SINCE)
         .summary(
-            "Holds the data of this moment for this connection to take, and says what they are.",
+            "Starts a point-in-time backup on this connection, and describes it.",
         )
         .complexity("O(1)"),
     Spec::server(Id::BackupNext, "cairn.backup|next", 2, Timing::InTurn, Shards::Node)
@@ -197,14 +197,14 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Bulk)
         .about(Group::Cairn, SINCE)
-        .summary("Returns the backup's next bytes, a megabyte at most, and null behind the last.")
+        .summary("Returns the backup's next chunk of up to a megabyte, or null at the end.")
         .complexity("O(N) where N is the number of bytes"),
     Spec::server(Id::BackupEnd, "cairn.backup|end", 2, Timing::InTurn, Shards::Node)
         .within(Id::Backup)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI))
         .reply(Reply::Simple)
         .about(Group::Cairn, SINCE)
-        .summary("Lets go of the backup that this connection takes.")
+        .summary("Releases this connection's backup.")
         .complexity("O(1)"),
     Spec::server(Id::BackupHelp, "cairn.backup|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Backup)

@@ -45,7 +45,8 @@ pub(super) const ROWS: &[Spec] = &[
         .acl(Categories::CONNECTION)
         .reply(Reply::Integer)
         .about(Group::Cairn, SINCE)
-        .summary("Executes a command once, however often it is sent; alone it returns the time.")
+        .summary("Executes a command exactly once across retries; without arguments, returns the \
+               time.")
         .complexity("That of the command")
         .args(&[Arg::block(
             "request",
@@ -72,20 +73,20 @@ pub(super) const ROWS: &[Spec] = &[
         ]),
     Spec::server(Id::Db, "cairn.db", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands about the selected database as a whole.")
+        .summary("Groups the commands that manage the selected database.")
         .complexity("See each subcommand.")
         .help(help::DB),
     write(Id::DbSnapshot, "cairn.db|snapshot", -3, ChangedKeys::Nothing)
         .flags(Flags::DENYOOM)
         .reply(Reply::Integer)
-        .summary("Keeps the database as it is now under a name; returns the snapshot's number.")
+        .summary("Takes a named snapshot of the database; returns the snapshot's number.")
         .args(&[NAME, Arg::flag("replace", "REPLACE").optional()]),
     read(Id::DbSnapshots, "cairn.db|snapshots", 2, Effort::Short)
         .reply(Reply::Array)
-        .summary("Lists the snapshots of the database, the newest first."),
+        .summary("Lists the snapshots of the database, newest first."),
     read(Id::DbNumber, "cairn.db|number", 3, Effort::Short)
         .reply(Reply::Integer)
-        .summary("Returns the number by which SELECT reads a snapshot.")
+        .summary("Returns the database number to SELECT to read a snapshot.")
         .args(&[NAME]),
     write(Id::DbDrop, "cairn.db|drop", 3, ChangedKeys::Any)
         .acl(Categories::DANGEROUS)
@@ -93,12 +94,12 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[NAME]),
     write(Id::DbRollback, "cairn.db|rollback", 3, ChangedKeys::Any)
         .acl(Categories::DANGEROUS)
-        .summary("Gives the database the keys of a snapshot again. All snapshots stay.")
+        .summary("Rolls the database back to a snapshot. All snapshots are kept.")
         .args(&[NAME]),
     write(Id::DbBranch, "cairn.db|branch", -2, ChangedKeys::Nothing)
         .flags(Flags::DENYOOM)
         .reply(Reply::Integer)
-        .summary("Makes a new database of this one, or of a snapshot; returns its number.")
+        .summary("Creates a branch of this database or of a snapshot; returns its number.")
         .newer_form(NAMES_VERSION, |argv| {
             argv.iter().step_by(2).any(|word| word.eq_ignore_ascii_case(b"name"))
         })
@@ -110,7 +111,7 @@ pub(super) const ROWS: &[Spec] = &[
     write(Id::DbAdopt, "cairn.db|adopt", -3, ChangedKeys::Any)
         .newer_form(4, |argv| argv.len() > 3)
         .acl(Categories::DANGEROUS)
-        .summary("Gives the database the keys of a branch or of another relative.")
+        .summary("Replaces the database's keys with those of a branch or another related database.")
         .args(&[DATABASE, Arg::flag("ifunchanged", "IFUNCHANGED").optional()]),
     of_container(Spec::write(
         Id::DbMerge,
@@ -125,7 +126,7 @@ pub(super) const ROWS: &[Spec] = &[
     .flags(Flags::DENYOOM.or(Flags::NOSCRIPT))
     .acl(Categories::DANGEROUS)
     .reply(Reply::Map)
-    .summary("Brings the changes of a branch into its origin, or names the conflicts.")
+    .summary("Merges a branch into its origin, or lists the conflicts.")
     .complexity("O(N) where N is the size of the branch's changes")
     .args(&[
         DATABASE,
@@ -158,7 +159,7 @@ pub(super) const ROWS: &[Spec] = &[
     write(Id::DbSet, "cairn.db|set", -2, ChangedKeys::Nothing)
         .newer_form(4, newer::schedule)
         .flags(Flags::ADMIN)
-        .summary("Sets the database's deadline, its memory limit, and how much history it has.")
+        .summary("Sets the database's expiry, memory limit and history limits.")
         .args(&[
             Arg::flag("reset", "RESET").optional(),
             TTL,
@@ -186,7 +187,8 @@ pub(super) const ROWS: &[Spec] = &[
     ))
     .flags(Flags::NOSCRIPT)
     .reply(Reply::Array)
-    .summary("Iterates over the databases from 16 on and all branches, with size and last use.")
+    .summary("Iterates over the databases numbered 16 and up and all branches, with size and last \
+           use.")
     .complexity("O(1) for every call")
     .args(&[CURSOR, Arg::value("prefix", ArgType::String).token("PREFIX").optional(), COUNT]),
     Spec::server(Id::DbHelp, "cairn.db|help", 2, Timing::InTurn, Shards::Node)

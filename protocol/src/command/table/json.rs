@@ -55,7 +55,7 @@ const fn split(mut spec: Spec, merge: Merge) -> Spec {
 pub(super) const ROWS: &[Spec] = &[
     grow(Id::JsonSet, "json.set", -4, "1.0.0")
         .reply(Reply::Simple)
-        .summary("Sets a document, or the values that a path names.")
+        .summary("Sets a document, or the values matching a path.")
         .args(&[
             KEY,
             PATH,
@@ -74,7 +74,7 @@ pub(super) const ROWS: &[Spec] = &[
             .optional(),
         ]),
     read(Id::JsonGet, "json.get", -2, "1.0.0")
-        .summary("Returns the values that paths name, as JSON text.")
+        .summary("Returns the values matching the given paths, as JSON text.")
         .args(&[
             KEY,
             Arg::value("indent", ArgType::String).token("INDENT").optional(),
@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Spec] = &[
     split(read(Id::JsonMGet, "json.mget", -3, "1.0.0"), Merge::ByKey)
         .keys(&[KeySpec::range(1, -2, 1, READ)])
         .reply(Reply::Array)
-        .summary("Returns the values that a path names in several documents.")
+        .summary("Returns the values matching a path in several documents.")
         .args(&[KEY.multiple(), PATH]),
     split(grow(Id::JsonMSet, "json.mset", -4, "2.6.0"), Merge::Ok)
         .keys(&[KeySpec::range(1, -1, 3, UPDATED)])
@@ -94,67 +94,67 @@ pub(super) const ROWS: &[Spec] = &[
         .args(&[Arg::block("triplet", &[KEY, PATH, VALUE]).multiple()]),
     grow(Id::JsonMerge, "json.merge", -4, "2.6.0")
         .reply(Reply::Simple)
-        .summary("Merges a patch into the values that a path names.")
+        .summary("Merges a patch into the values matching a path.")
         .args(&[KEY, PATH, VALUE]),
     shrink(Id::JsonDel, "json.del", -2, "1.0.0")
         .reply(Reply::Integer)
-        .summary("Deletes a document, or the values that a path names.")
+        .summary("Deletes a document, or the values matching a path.")
         .args(KEY_AND_PATH),
     shrink(Id::JsonForget, "json.forget", -2, "1.0.0")
         .reply(Reply::Integer)
-        .summary("Another name for JSON.DEL.")
+        .summary("Alias of JSON.DEL.")
         .args(KEY_AND_PATH),
     shrink(Id::JsonClear, "json.clear", -2, "2.0.0")
         .reply(Reply::Integer)
         .summary("Empties arrays and objects, and sets numbers to 0.")
         .args(KEY_AND_PATH),
     shrink(Id::JsonToggle, "json.toggle", 3, "2.0.0")
-        .summary("Turns true into false, and false into true.")
+        .summary("Inverts the booleans matching a path.")
         .args(&[KEY, PATH]),
     read(Id::JsonType, "json.type", -2, "1.0.0")
-        .summary("Returns the types of the values that a path names.")
+        .summary("Returns the types of the values matching a path.")
         .args(KEY_AND_PATH),
     grow(Id::JsonNumIncrBy, "json.numincrby", 4, "1.0.0")
-        .summary("Adds to the numbers that a path names.")
+        .summary("Adds to the numbers matching a path.")
         .args(&[KEY, PATH, NUMBER]),
     grow(Id::JsonNumMultBy, "json.nummultby", 4, "1.0.0")
-        .summary("Multiplies the numbers that a path names.")
+        .summary("Multiplies the numbers matching a path.")
         .args(&[KEY, PATH, NUMBER]),
     grow(Id::JsonNumPowBy, "json.numpowby", 4, "1.0.0")
-        .summary("Raises the numbers that a path names to a power.")
+        .summary("Raises the numbers matching a path to a power.")
         .args(&[KEY, PATH, NUMBER]),
     grow(Id::JsonStrAppend, "json.strappend", -3, "1.0.0")
-        .summary("Appends to the strings that a path names.")
+        .summary("Appends to the strings matching a path.")
         .args(&[KEY, PATH.optional(), VALUE]),
     read(Id::JsonStrLen, "json.strlen", -2, "1.0.0")
-        .summary("Returns the lengths of the strings that a path names.")
+        .summary("Returns the lengths of the strings matching a path.")
         .args(KEY_AND_PATH),
     grow(Id::JsonArrAppend, "json.arrappend", -4, "1.0.0")
-        .summary("Appends values to the arrays that a path names.")
+        .summary("Appends values to the arrays matching a path.")
         .args(&[KEY, PATH, VALUE.multiple()]),
     read(Id::JsonArrIndex, "json.arrindex", -4, "1.0.0")
-        .summary("Returns where a value first stands in the arrays that a path names.")
+        .summary("Finds a value's first position in the arrays matching a path.")
         .args(&[KEY, PATH, VALUE, Arg::block("range", &[START, STOP.optional()]).optional()]),
     grow(Id::JsonArrInsert, "json.arrinsert", -5, "1.0.0")
-        .summary("Inserts values into the arrays that a path names.")
+        .summary("Inserts values into the arrays matching a path.")
         .args(&[KEY, PATH, INDEX, VALUE.multiple()]),
     read(Id::JsonArrLen, "json.arrlen", -2, "1.0.0")
-        .summary("Returns the lengths of the arrays that a path names.")
+        .summary("Returns the lengths of the arrays matching a path.")
         .args(KEY_AND_PATH),
     shrink(Id::JsonArrPop, "json.arrpop", -2, "1.0.0")
-        .summary("Removes an element of the arrays that a path names, and returns it.")
+        .summary("Removes an element of the arrays matching a path, and returns it.")
         .args(&[KEY, Arg::block("place", &[PATH, INDEX.optional()]).optional()]),
     shrink(Id::JsonArrTrim, "json.arrtrim", 5, "1.0.0")
-        .summary("Cuts the arrays that a path names to a range of their elements.")
+        .summary("Cuts the arrays matching a path to a range of their elements.")
         .args(&[KEY, PATH, START, STOP]),
     read(Id::JsonObjKeys, "json.objkeys", -2, "1.0.0")
-        .summary("Returns the names in the objects that a path names.")
+        .summary("Lists the member names of the objects matching a path.")
         .args(KEY_AND_PATH),
     read(Id::JsonObjLen, "json.objlen", -2, "1.0.0")
-        .summary("Returns the numbers of members in the objects that a path names.")
+        .summary("Counts the members of the objects matching a path.")
         .args(KEY_AND_PATH),
     read(Id::JsonResp, "json.resp", -2, "1.0.0")
-        .summary("Returns the values that a path names, as nested replies.")
+        .summary("Returns the values matching a path, as nested replies.")
         .args(KEY_AND_PATH),
     Spec::server(Id::JsonDebug, "json.debug", -2, Timing::InTurn, Shards::Node)
         .about(Group::Json, "1.0.0")
@@ -172,6 +172,6 @@ pub(super) const ROWS: &[Spec] = &[
     read(Id::JsonDebugMemory, "json.debug|memory", -3, "1.0.0")
         .within(Id::JsonDebug)
         .keys(&[KeySpec::range(2, 0, 1, KeyFlags::RO)])
-        .summary("Returns the bytes of the values that a path names.")
+        .summary("Returns the memory usage of the values matching a path.")
         .args(KEY_AND_PATH),
 ];

@@ -92,31 +92,31 @@ pub(super) const ROWS: &[Spec] = &[
     ask(Id::FtInfo, "ft.info", 2, Effort::Short)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Map)
-        .summary("Returns how an index is defined, and how far its keys are indexed.")
+        .summary("Returns an index's definition and indexing progress.")
         .complexity("O(1)")
         .args(&[INDEX]),
     define(Id::FtAliasAdd, "ft.aliasadd", 3, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
-        .summary("Gives an index another name.")
+        .summary("Creates an index alias.")
         .complexity("O(1)")
         .args(&[ALIAS, INDEX]),
     define(Id::FtAliasUpdate, "ft.aliasupdate", 3, Space::Definition, Effort::Short)
         .flags(Flags::DENYOOM)
         .about(Group::Search, "1.0.0")
-        .summary("Gives an index another name, which may be one of another index.")
+        .summary("Creates an index alias, or reassigns it from another index.")
         .complexity("O(1)")
         .args(&[ALIAS, INDEX]),
     define(Id::FtAliasDel, "ft.aliasdel", 2, Space::Definition, Effort::Short)
         .about(Group::Search, "1.0.0")
-        .summary("Takes another name from an index.")
+        .summary("Removes an index alias.")
         .complexity("O(1)")
         .args(&[ALIAS]),
     look_up(Id::FtAliasList, "ft.aliaslist", 2)
         .engine_version(4)
         .about(Group::Search, "8.10.0")
         .reply(Reply::Array)
-        .summary("Returns the other names of an index.")
+        .summary("Lists an index's aliases.")
         .complexity("O(N) where N is the number of aliases.")
         .args(&[INDEX]),
     define(Id::FtSynUpdate, "ft.synupdate", -4, Space::Definition, Effort::Short)
@@ -141,25 +141,25 @@ pub(super) const ROWS: &[Spec] = &[
     ask(Id::FtTagVals, "ft.tagvals", 3, Effort::Documents)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
-        .summary("Returns the different tags of a field.")
+        .summary("Lists a tag field's unique values.")
         .complexity("O(N) where N is the number of tags.")
         .args(&[INDEX, Arg::value("field_name", ArgType::String)]),
     look_up(Id::FtExplain, "ft.explain", -3)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Bulk)
-        .summary("Returns what a query is taken for.")
+        .summary("Shows how a query is parsed.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
     look_up(Id::FtExplainCli, "ft.explaincli", -3)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
-        .summary("Returns what a query is taken for, line by line.")
+        .summary("Shows how a query is parsed, line by line.")
         .complexity("O(1)")
         .args(&[INDEX, QUERY, DIALECT]),
     look_up(Id::FtConfig, "ft.config", -3)
         .about(Group::Search, "1.0.0")
         .reply(Reply::Array)
-        .summary("Returns the bounds of searches, which cannot be changed.")
+        .summary("Returns the search limits, which are read-only.")
         .complexity("O(1)")
         .args(&[
             Arg::one_of("action", &[Arg::flag("get", "GET"), Arg::flag("set", "SET")]),
@@ -217,7 +217,7 @@ pub(super) const ROWS: &[Spec] = &[
     ask(Id::FtHybrid, "ft.hybrid", -7, Effort::Documents)
         .about(Group::Search, "8.4.0")
         .reply(Reply::Map)
-        .summary("Fuses a search by text and a search by vector into one list.")
+        .summary("Combines full-text and vector search results into one ranking.")
         .complexity("O(N) where N is the number of documents that match, or have a vector.")
         .args(&[
             INDEX,
@@ -228,7 +228,7 @@ pub(super) const ROWS: &[Spec] = &[
     ask(Id::FtProfile, "ft.profile", -5, Effort::Documents)
         .about(Group::Search, "2.2.0")
         .reply(Reply::Any)
-        .summary("Answers a search or an aggregation, and says what it took.")
+        .summary("Runs a search or an aggregation and reports its cost.")
         .complexity("That of the query.")
         .args(&[
             INDEX,

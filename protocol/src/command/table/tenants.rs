@@ -39,32 +39,32 @@ const fn sub(id: Id, name: &'static str, arity: i16, reply: Reply) -> Spec {
 pub(super) const ROWS: &[Spec] = &[
     Spec::server(Id::Tenant, "cairn.tenant", -2, Timing::InTurn, Shards::Node)
         .about(Group::Cairn, SINCE)
-        .summary("A container for commands about tenants, each of which sees a server of its own.")
+        .summary("Groups the commands for tenants, each of which sees an isolated server.")
         .complexity("See each subcommand.")
         .help(help::TENANT),
     sub(Id::TenantCreate, "cairn.tenant|create", -3, Reply::Map)
-        .summary("Makes a tenant, and returns its token.")
+        .summary("Creates a tenant and returns its token.")
         .args(WITH_LIMITS),
     sub(Id::TenantSet, "cairn.tenant|set", -3, Reply::Simple)
         .summary("Changes the limits of a tenant.")
         .args(WITH_LIMITS),
     sub(Id::TenantInfo, "cairn.tenant|info", -2, Reply::Map)
         .for_tenants(true)
-        .summary("Returns the limits and the account of a tenant; without a name, the caller's.")
+        .summary("Returns the limits and usage of a tenant; without a name, the caller's.")
         .args(&[NAME.optional()]),
     sub(Id::TenantList, "cairn.tenant|list", -3, Reply::Array)
         .summary("Iterates over the names of the tenants.")
         .complexity("O(1) for every call")
         .args(&[Arg::value("cursor", ArgType::Integer), limit("count", "COUNT")]),
     sub(Id::TenantSuspend, "cairn.tenant|suspend", 3, Reply::Simple)
-        .summary("Closes the connections of a tenant, and refuses new ones. Its data stay."),
+        .summary("Closes the connections of a tenant, and refuses new ones. Its data is kept."),
     sub(Id::TenantResume, "cairn.tenant|resume", 3, Reply::Simple)
-        .summary("Lets a suspended tenant in again."),
+        .summary("Resumes a suspended tenant."),
     sub(Id::TenantRenew, "cairn.tenant|renew", -3, Reply::Map)
-        .summary("Gives a tenant a new token, and returns it.")
+        .summary("Rotates a tenant's token and returns the new one.")
         .args(&[NAME, Arg::flag("keep", "KEEP").optional()]),
     sub(Id::TenantDelete, "cairn.tenant|delete", 3, Reply::Integer)
-        .summary("Deletes a tenant with all that it has."),
+        .summary("Deletes a tenant and all its data."),
     Spec::server(Id::TenantHelp, "cairn.tenant|help", 2, Timing::InTurn, Shards::Node)
         .within(Id::Tenant)
         .flags(Flags::LOADING.or(Flags::STALE))

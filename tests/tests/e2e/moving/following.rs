@@ -23,7 +23,7 @@ fn a_move_outlives_hours_without_a_write() {
     let scene = Scene::new(&[]);
     ask(&mut scene.redis.connect(), &["SET", "before", "x"]);
     let mut moving = Move::start(&scene, &[]);
-    moving.wait_for("It follows what is written");
+    moving.wait_for("Now following writes");
     for round in 0..3 {
         let key = format!("after:{round}");
         ask(&mut scene.redis.connect(), &["SELECT", "3"]);
@@ -45,7 +45,7 @@ fn a_move_outlives_hours_without_a_write() {
 fn transactions_scripts_and_commands_of_any_length_are_followed() {
     let scene = Scene::new(&[]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
-    moving.wait_for("It follows what is written");
+    moving.wait_for("Now following writes");
     let mut conn = scene.redis.connect();
     let value = "v".repeat(40);
     conn.queue(&["MULTI"]);
@@ -76,7 +76,7 @@ fn transactions_scripts_and_commands_of_any_length_are_followed() {
 fn a_source_that_is_busy_is_waited_for() {
     let scene = Scene::new(&["--busy-reply-threshold", "100"]);
     let mut moving = Move::start(&scene, &["--until-caught-up"]);
-    moving.wait_for("It follows what is written");
+    moving.wait_for("Now following writes");
     let script = "local function now() return tonumber(redis.call('TIME')[1]) end \
                   local start = now() while now() < start + 5 do end redis.call('SET', 'late', 'x')";
     ask(&mut scene.redis.connect(), &["EVAL", script, "0"]);
@@ -109,11 +109,11 @@ fn databases_that_the_target_lacks_are_left_out_and_counted() {
     let skipping = ["--skip-unsupported", "--replace"];
     let said = cairn(&[&["import", text(&file), "--to", &to], &skipping[..]].concat());
     let said = said.expect("the rest is imported");
-    assert!(said.contains("1 key imported") && said.contains("; 2 could not be held"), "{said}");
+    assert!(said.contains("1 key imported") && said.contains("; 2 could not be stored"), "{said}");
 
     let more = [&skipping[..], &["--until-caught-up"]].concat();
     let mut moving = Move::start(&scene, &more);
-    moving.wait_for("It follows what is written");
+    moving.wait_for("Now following writes");
     for (db, key) in [("20", "later"), ("1", "later")] {
         ask(&mut conn, &["SELECT", db]);
         ask(&mut conn, &["SET", key, "x"]);

@@ -163,7 +163,7 @@ fn named_databases_homes_and_tenants_get_numbers_that_redis_loads() {
         let number = said.lines().find_map(|line| line.strip_prefix(&label)?.split(' ').next());
         check(other, &[(&format!("SELECT {}", number.unwrap_or(db)), "OK"), ("GET k", db)]);
     }
-    assert!(said.contains("2 libraries of functions belong to tenants"), "{said}");
+    assert!(said.contains("2 function libraries belong to tenants"), "{said}");
     cairn(&["import", text(&dir.join("dump.rdb")), "--to", &imported.address().to_string()])
         .expect("imported");
     for db in databases {

@@ -277,8 +277,8 @@ fn too_little_memory_fails_the_start_and_evicts_nothing() {
     let lines: Vec<String> = (0..45).map(|key| format!("SETRANGE k{key} 1000000 x")).collect();
     let scratch = with_aof(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     let options = NodeOptions::new(scratch.path()).set("maxmemory-policy", "allkeys-lru");
-    assert_refused(&options.clone().set("memory", "16mb"), "do not fit in the memory limit");
-    assert_refused(&options.clone().set("memory", "32mb"), "the data take");
+    assert_refused(&options.clone().set("memory", "16mb"), "does not fit in the memory limit");
+    assert_refused(&options.clone().set("memory", "32mb"), "the data needs");
     let node = options.set("memory", "64mb").start();
     check(&mut node.connect(), &[("SET more 1", "OK"), ("DBSIZE", "46")]);
     assert_eq!(node.number("maxmemory"), 64 << 20);

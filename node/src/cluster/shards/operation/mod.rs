@@ -55,8 +55,8 @@ impl Failure {
         match self {
             Failure::Error(text) => text,
             Failure::Deposed => {
-                "ERR the cluster's coordinator has changed meanwhile, and may complete the \
-                                 command: look before you send it again"
+                "ERR the cluster's coordinator has changed meanwhile, and may \
+                                 complete the command: check the outcome before retrying"
                     .to_owned()
             }
         }
@@ -192,7 +192,7 @@ impl<'k> Coordination<'k> {
         let is_moving = self.map.is_moving() || !empty_shards(&self.map).is_empty();
         match action {
             Action::Create(_) | Action::Rollback { .. } if is_moving => {
-                Err("TRYAGAIN keys are on their way from one shard to another".to_owned().into())
+                Err("TRYAGAIN keys are being migrated between shards".to_owned().into())
             }
             _ => Ok(()),
         }

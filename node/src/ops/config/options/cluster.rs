@@ -15,9 +15,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "HOST:PORT",
         default: "",
-        help: "Peer addresses of a cluster, with commas between them or given several times; this \
-               node's own may be among them. A member tells them at each start where it is now. \
-               Without it a node is alone",
+        help: "Peer addresses of a cluster, comma-separated or repeated; may include this node's \
+               own. A member announces its current address to them at each start. Without this \
+               option the node is standalone",
         change: Change::AtStart,
         several: true,
         set: |s, text| {
@@ -32,9 +32,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "N",
         default: "0",
-        help: "A new cluster is born when so many nodes have found each other by --join; all of them \
-               say the same number. 1, without --join: one that begins with what this lone node's \
-               --dir holds, for others to --join. 0: only join one that exists",
+        help: "Bootstrap a new cluster once this many nodes have found each other through --join; \
+               use the same number on all. 1, without --join: convert this standalone node's \
+               --dir into a cluster that others can --join. 0: only join an existing cluster",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -49,8 +49,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "N",
         default: "1",
-        help: "Over how many shards the data are spread from the beginning, in a cluster or a lone node that \
-               holds none yet. Later it is CAIRN.CLUSTER SHARDS that spreads them",
+        help: "Initial number of shards of a cluster or standalone node that has no data yet. Use \
+               CAIRN.CLUSTER SHARDS to reshard later",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -65,8 +65,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "N",
         default: "3",
-        help: "How many nodes have each shard, as far as there are so many, once the data are spread; \
-               later CAIRN.CLUSTER REPLICAS says it. With 1 a node that is lost takes its data along",
+        help: "Replicas per shard once the data is sharded, capped at the number of nodes; change \
+               it later with CAIRN.CLUSTER REPLICAS. With 1, losing a node loses its data",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -81,8 +81,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "NAME",
         default: "",
-        help: "What fails together with this node, a rack or a data centre: replicas of a shard are in \
-               different zones where they can be. Clients see it as Valkey's availability zone",
+        help: "This node's failure domain, such as a rack or data centre. A shard's replicas are \
+               placed in different zones where possible. Reported to clients as Valkey's \
+               availability zone",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -97,8 +98,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "HOST[:PORT]",
         default: "",
-        help: "Where peers reach this node: a name or address that all of them can resolve. Empty: \
-               the address of --bind that they reach; without a port: --peer-port",
+        help: "Address advertised to peers, which all of them must be able to resolve. Empty: the \
+               --bind address that they can reach. The port defaults to --peer-port",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -113,8 +114,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "HOST[:PORT]",
         default: "",
-        help: "Where clients reach this node, as ROLE, INFO and CAIRN.RAFT STATUS tell them, when that is \
-               not the host of --advertise at --port: behind NAT, or a container's published port",
+        help: "Address advertised to clients in ROLE, INFO and CAIRN.RAFT STATUS, if it differs \
+               from the --advertise host and --port, as behind NAT or a container's published port",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -129,8 +130,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "HOST[:PORT]",
         default: "",
-        help: "Where clients of Redis Cluster reach this node's --direct-port. Empty: the host at which other \
-               clients reach the node, at a port 1000 above theirs",
+        help: "Address of --direct-port advertised to Redis Cluster clients. Empty: the \
+               advertised client address, with a port 1000 higher",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -145,8 +146,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "PORT",
         default: "0",
-        help: "UDP port for peers; 0 is --port + 10000. Keep that distance: ROLE and INFO tell clients \
-               the peer port less 10000",
+        help: "UDP port for peers; 0 means --port + 10000. Keep that offset: ROLE and INFO report \
+               the peer port minus 10000 to clients",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -161,9 +162,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "auto|master",
         default: "auto",
-        help: "What INFO and ROLE call a node that does not lead. auto: a slave, so that clients with \
-               all addresses find one master among them. master: a master, for nodes behind a load \
-               balancer, whose clients write to no slave; every node takes writes. Give all nodes the same",
+        help: "Role that a follower reports in INFO and ROLE. auto: slave, so that clients with \
+               all addresses find one master. master: for nodes behind a load balancer, whose \
+               clients refuse to write to a slave; every node accepts writes. Use the same value \
+               on all nodes",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -181,9 +183,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "auto|none",
         default: "auto",
-        help: "Where a node that stops sends clients that asked for CLIENT MAINT_NOTIFICATIONS. auto: to the \
-               leader. none: to no other node, for clients that reach the nodes only through a load \
-               balancer",
+        help: "Where a stopping node redirects clients that enabled CLIENT MAINT_NOTIFICATIONS. \
+               auto: to the leader. none: to no other node, for clients that connect only through \
+               a load balancer",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -198,8 +200,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "HOW",
         default: "lease",
-        help: "lease: a leader answers reads by itself for as long as no other can have been elected, \
-               by its clock. index: it asks a majority first, each time, and trusts no clock",
+        help: "lease: the leader serves reads locally while its lease is valid by its own clock. \
+               index: it confirms each read with a majority (ReadIndex) and does not depend on \
+               clocks",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -214,9 +217,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "MS",
         default: "100",
-        help: "The longest round trip between two nodes, in milliseconds; the same on all of them. Above \
-               100 they wait longer for each other before they elect another leader, so that nodes far \
-               apart stay with the one they have",
+        help: "Maximum round-trip time between nodes, in milliseconds; use the same value on all. \
+               Values above 100 lengthen the election timeout, to avoid spurious elections \
+               between distant nodes",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -231,9 +234,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "BYTES",
         default: "128mb",
-        help: "Entries that the log keeps for nodes that were away; one that was away for longer gets the \
-               whole pool. For a node that is slow or is being sent the pool it keeps up to eight times this, \
-               or the pool's size; on a medium without room it keeps fewer",
+        help: "Amount of log retained for lagging nodes; a node that is further behind needs a \
+               full sync. For a node that is slow or in a full sync, up to eight times this, or \
+               the pool's size, is retained; less when storage is full",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -248,9 +251,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "SECRET",
         default: "",
-        help: "What all nodes of a cluster share, and nobody else: 128 random bits at least, such as \
-               `openssl rand -hex 32` prints. Two with a comma between them are both valid, the \
-               first is used. Prefer the environment or the file: flags show in the process list",
+        help: "Shared secret that authenticates a cluster's nodes: at least 128 random bits, for \
+               example from `openssl rand -hex 32`. To rotate it, give two separated by a comma: \
+               both are accepted and the first is used. Prefer the environment or the file: flags \
+               show in the process list",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -265,8 +269,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "FILE",
         default: "",
-        help: "File that holds the cluster secret, in place of --cluster-secret. Where it is missing, a \
-               node with --expect makes it, with a new secret",
+        help: "File that holds the cluster secret, instead of --cluster-secret. If it is missing, \
+               a node with --expect creates it with a new secret",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -281,8 +285,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "FILE",
         default: "",
-        help: "PEM file with the authorities whose certificates peers may have, instead of a cluster \
-               secret; with --peer-cert and --peer-key",
+        help: "PEM file with the CA certificates that verify peers, instead of a cluster secret; \
+               requires --peer-cert and --peer-key",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -297,9 +301,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Cluster,
         value_name: "FILE",
         default: "",
-        help: "PEM file with this node's certificate for peers, for both sides of TLS, and what leads \
-               to an authority. Its one DNS name node-N.cairn is the node's id: a number that no \
-               other node has or had",
+        help: "PEM file with this node's peer certificate chain, used as both TLS client and \
+               server. Its single DNS name node-N.cairn sets the node ID, which no other node may \
+               ever have used",
         change: Change::AtStart,
         several: false,
         set: |s, text| {

@@ -13,7 +13,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "BYTES",
         default: "1gb",
-        help: "Bytes of a request that may have arrived incomplete before the client is closed",
+        help: "Maximum bytes buffered for an incomplete request before the client is disconnected",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -28,8 +28,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "\"CLASS HARD SOFT SECONDS ...\"",
         default: "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60",
-        help: "Bytes that may wait for a client of a class (normal, replica, pubsub) before it is \
-               closed: at once above HARD, after SECONDS above SOFT; 0 is no limit",
+        help: "Output buffer limits in bytes per client class (normal, replica, pubsub). A client \
+               is disconnected immediately above HARD, or after SECONDS above SOFT; 0 means no \
+               limit",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -44,8 +45,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "BYTES",
         default: "0",
-        help: "Memory that all connections may hold before the largest are closed, or a share of --memory \
-               such as 5%; 0 is no limit",
+        help: "Total memory for all connections before the largest are closed, as a size or a \
+               percentage of --memory such as 5%; 0 means no limit",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -66,7 +67,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "SECONDS",
         default: "60",
-        help: "Close a client that has taken nothing of its waiting replies for so long; 0 never does",
+        help: "Disconnect a client that reads none of its pending replies for this long; 0 \
+               disables the timeout",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -81,7 +83,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "BYTES",
         default: "512mb",
-        help: "Longest single argument of a request, 1mb at least. More than 512mb counts as 512mb",
+        help: "Maximum size of one request argument: at least 1mb, and capped at 512mb",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -97,8 +99,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "KEYS",
         default: "1000000",
-        help: "Keys that clients may keep by CLIENT TRACKING, all together; for more of them others are \
-               forgotten; 0 is no limit",
+        help: "Maximum keys tracked by CLIENT TRACKING across all clients; beyond that, other \
+               keys are invalidated. 0 means no limit",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -113,8 +115,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "MS",
         default: "5000",
-        help: "When a script has run for so many milliseconds, clients that write are told BUSY instead of \
-               waiting for it; 0 has them wait",
+        help: "Once a script has run for this many milliseconds, writers get BUSY instead of \
+               waiting; 0 makes them wait",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -129,7 +131,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Limits,
         value_name: "MS",
         default: "5000",
-        help: "The same, by its name in Redis before 7",
+        help: "Alias of busy-reply-threshold, as in Redis before 7",
         change: Change::Live,
         several: false,
         set: |s, text| {

@@ -11,8 +11,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "ADDRESS",
         default: DEFAULT_BIND,
-        help: "Address to listen on; may be given several times. 0.0.0.0 and :: are all of this \
-               machine's; one with a minus in front, as -::1, is left out where there is none",
+        help: "Address to listen on; may be repeated. 0.0.0.0 and :: mean all interfaces. An \
+               address with a leading minus, such as -::1, is skipped if unavailable",
         change: Change::AtStart,
         several: true,
         set: |s, text| {
@@ -27,8 +27,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "PORT",
         default: "6379",
-        help: "TCP port of the Redis protocol. 0 beside --tls-port is none: TLS alone; without that the \
-               system chooses one, which the ready line tells",
+        help: "TCP port for the Redis protocol. With --tls-port, 0 means TLS only; otherwise 0 \
+               picks a free port, shown in the ready line",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -43,10 +43,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "PORT",
         default: "auto",
-        help: "TCP port for clients of Redis Cluster, which find the node that leads a key's shard by \
-               themselves. `auto` is --port + 1000 (--tls-port + 1000, under TLS, where that is alone), and \
-               none while another server has that; `no` is none; 0 lets the system choose one, which INFO \
-               tells",
+        help: "TCP port for Redis Cluster clients, which connect directly to each shard's leader. \
+               `auto` is --port + 1000 (--tls-port + 1000, with TLS, on a TLS-only node), \
+               disabled while that port is in use; `no` disables it; 0 picks a free port, shown \
+               in INFO",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -61,8 +61,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "PATH",
         default: "auto",
-        help: "Unix socket of the Redis protocol, where clients on this machine can also map values \
-               (CAIRN.MAP). `auto` is cairn.sock in --dir; `no` is none",
+        help: "Unix socket for the Redis protocol, where clients on this machine can also map \
+               values (CAIRN.MAP). `auto` is cairn.sock in --dir; `no` disables it",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -94,9 +94,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "PORT",
         default: "auto",
-        help: "TCP port of the console (/), the metrics (/metrics) and the probes (/health, /ready, /safe-to-stop). \
-               `auto` is --port + 2000 (--tls-port + 2000 where that is alone), and none while another \
-               server has that; `no` is none; 0 lets the system choose one, which the ready line tells",
+        help: "TCP port for the console (/), metrics (/metrics) and probes (/health, /ready, \
+               /safe-to-stop). `auto` is --port + 2000 (--tls-port + 2000 on a TLS-only node), \
+               disabled while that port is in use; `no` disables it; 0 picks a free port, shown \
+               in the ready line",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -111,8 +112,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "ADDRESS",
         default: "127.0.0.1",
-        help: "Address to answer HTTP at; may be given several times. Not that of --bind unless it is \
-               given here too: passwords and answers travel as plain text",
+        help: "Address to listen on for HTTP; may be repeated. Independent of --bind, because \
+               passwords and responses are sent in plain text",
         change: Change::AtStart,
         several: true,
         set: |s, text| {
@@ -143,7 +144,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "N",
         default: "10000",
-        help: "Connections served at once; more are told so and closed",
+        help: "Maximum concurrent connections; further ones get an error and are closed",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -158,8 +159,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "N",
         default: "auto",
-        help: "Threads that serve connections and run commands. `auto` is as many as are busy, one a \
-               core at most",
+        help: "Threads that serve connections and run commands. `auto` scales with load, up to \
+               one per core",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -174,7 +175,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "SECONDS",
         default: "0",
-        help: "Close a connection that was idle for so long; 0 never does",
+        help: "Close a connection that has been idle for this long; 0 disables the timeout",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -189,7 +190,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "SECONDS",
         default: "300",
-        help: "Probe a silent peer after so long; 0 never does",
+        help: "Send TCP keepalive probes after this much idle time; 0 disables them",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -204,7 +205,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Network,
         value_name: "N",
         default: "511",
-        help: "Connections the kernel may hold until they are accepted",
+        help: "Size of the TCP listen backlog",
         change: Change::AtStart,
         several: false,
         set: |s, text| {

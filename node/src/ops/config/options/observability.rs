@@ -24,8 +24,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "LETTERS",
         default: "",
-        help: "Events of keys that are published: K to a channel for each key, E to one for each event, A \
-               all of them, or g$lshzxetdnm",
+        help: "Keyspace notifications to publish: K for per-key channels, E for per-event \
+               channels, A for all event classes, or any of g$lshzxetdnm",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "LEVEL",
         default: "notice",
-        help: "What is logged to standard error: debug, verbose, notice, warning or nothing",
+        help: "Log level for standard error: debug, verbose, notice, warning or nothing",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -58,7 +58,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "US",
         default: "10000",
-        help: "Keep commands slower than so many microseconds for SLOWLOG; 0 keeps all, -1 none",
+        help: "Record commands slower than this many microseconds in SLOWLOG; 0 records all, -1 \
+               none",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -73,7 +74,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "N",
         default: "128",
-        help: "Entries that SLOWLOG keeps, at most 100000",
+        help: "Maximum SLOWLOG entries, up to 100000",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -88,7 +89,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "US",
         default: "10000",
-        help: "slowlog-log-slower-than by its name in Valkey",
+        help: "Valkey's alias of slowlog-log-slower-than",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -103,7 +104,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "N",
         default: "128",
-        help: "slowlog-max-len by its name in Valkey",
+        help: "Valkey's alias of slowlog-max-len",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -118,7 +119,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "BYTES",
         default: "1048576",
-        help: "Keep commands whose request has so many bytes or more for COMMANDLOG; 0 keeps all, -1 none",
+        help: "Record requests of at least this many bytes in COMMANDLOG; 0 records all, -1 none",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -133,7 +134,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "N",
         default: "128",
-        help: "Entries that COMMANDLOG keeps of large requests, at most 100000",
+        help: "Maximum COMMANDLOG entries for large requests, up to 100000",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -148,7 +149,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "BYTES",
         default: "1048576",
-        help: "Keep commands whose reply has so many bytes or more for COMMANDLOG; 0 keeps all, -1 none",
+        help: "Record commands with replies of at least this many bytes in COMMANDLOG; 0 records \
+               all, -1 none",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -163,7 +165,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "N",
         default: "128",
-        help: "Entries that COMMANDLOG keeps of large replies, at most 100000",
+        help: "Maximum COMMANDLOG entries for large replies, up to 100000",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -178,7 +180,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "no|yes|cpu|net",
         default: "no",
-        help: "What CLUSTER SLOT-STATS tells of each slot beside its keys: the time that commands take (cpu), the bytes of requests and replies (net), or both",
+        help: "Per-slot metrics in CLUSTER SLOT-STATS besides the key count: command time (cpu), \
+               request and reply bytes (net), or both",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -193,7 +196,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Observability,
         value_name: "MS",
         default: "0",
-        help: "Keep what takes so many milliseconds or more for LATENCY; 0 keeps nothing",
+        help: "Record events that take at least this many milliseconds for LATENCY; 0 disables \
+               recording",
         change: Change::Live,
         several: false,
         set: |s, text| {

@@ -30,7 +30,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "FILE",
         default: "",
-        help: "File that holds the password, in place of --requirepass",
+        help: "File that holds the password, instead of --requirepass",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -45,8 +45,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "yes|no",
         default: "no",
-        help: "Start without a password even if one seems to be meant: --requirepass is empty, or a variable \
-               such as REDIS_PASSWORD is set",
+        help: "Start without a password even if one seems intended: --requirepass is empty, or a \
+               variable such as REDIS_PASSWORD is set",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "yes|no|local",
         default: "yes",
-        help: "Who may send DEBUG: all clients whose user may, none, or those on this machine",
+        help: "Who may run DEBUG: any client whose ACL permits it, none, or local clients only",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -76,8 +76,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "FILE",
         default: "",
-        help: "File with a line for each user, as ACL LIST shows them. A lone node has these users from its \
-               start on, a cluster if it has none yet; ACL LOAD and ACL SAVE read and write it",
+        help: "ACL file with one user per line, in ACL LIST format. A standalone node loads it at \
+               startup, a cluster only if it has no users yet; ACL LOAD and ACL SAVE read and \
+               write it",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -92,7 +93,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "N",
         default: "128",
-        help: "Entries that ACL LOG keeps, at most 100000",
+        help: "Maximum ACL LOG entries, up to 100000",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -107,8 +108,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Security,
         value_name: "RULE",
         default: "resetchannels",
-        help: "Which channels a new user may use whose rules do not say: resetchannels for none, \
-               allchannels for all, as before Redis 7",
+        help: "Default channel permissions of new users: resetchannels for none, allchannels for \
+               all, as before Redis 7",
         change: Change::Live,
         several: false,
         set: |s, text| {

@@ -11,9 +11,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "PORT",
         default: "no",
-        help: "TCP port for clients of Redis Sentinel, usually 26379. It speaks TLS where --tls-port is \
-               alone. `auto` is --port + 20000, and none while another server has that; `no` is none; 0 \
-               lets the system choose one, which INFO tells",
+        help: "TCP port for Redis Sentinel clients, usually 26379; uses TLS on a TLS-only node. \
+               `auto` is --port + 20000, disabled while that port is in use; `no` disables it; 0 \
+               picks a free port, shown in INFO",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "NAME",
         default: "mymaster",
-        help: "The name by which those clients ask for the master. Give all nodes the same",
+        help: "Master name that Sentinel clients ask for. Use the same value on all nodes",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -47,8 +47,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "PASSWORD",
         default: "",
-        help: "Password of the Sentinel port; empty asks for none, whatever the data port asks for. Prefer \
-               the environment or the file: flags show in the process list",
+        help: "Password of the Sentinel port; empty means none, even if the data port requires \
+               one. Prefer the environment or the file: flags show in the process list",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -63,7 +63,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "FILE",
         default: "",
-        help: "File that holds that password, in place of --sentinel-password",
+        help: "File that holds that password, instead of --sentinel-password",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -78,8 +78,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Sentinel,
         value_name: "HOST[:PORT]",
         default: "",
-        help: "Where clients reach this node's Sentinel port, as the other nodes tell them. Empty: the host \
-               at which clients reach the node, at --sentinel-port",
+        help: "This node's Sentinel address, as other nodes advertise it to clients. Empty: the \
+               advertised client host, with --sentinel-port",
         change: Change::AtStart,
         several: false,
         set: |s, text| {

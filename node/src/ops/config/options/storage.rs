@@ -15,9 +15,10 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "PATH",
         default: "./cairn-data",
-        help: "Directory of pool, log and lock file; created if missing. Its file system is the \
-               medium: under /dev/shm data survives the process, on ext4 or xfs power loss too; on \
-               persistent memory mounted with -o dax likewise, and without a system call a write",
+        help: "Data directory for the pool, log and lock file; created if missing. Its file \
+               system determines durability: under /dev/shm data survives a process crash; on \
+               ext4 or xfs also power loss; on persistent memory mounted with -o dax likewise, \
+               without a system call per write",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -32,9 +33,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "DEVICE",
         default: "",
-        help: "A devdax device, such as /dev/dax0.0, to hold the pool in place of a file in --dir, \
-               which keeps log, lock and a link to the device; once the link is there the option \
-               need not be given",
+        help: "A devdax device, such as /dev/dax0.0, to hold the pool instead of a file in --dir, \
+               which keeps the log, lock and a link to the device; once the link exists, the \
+               option can be omitted",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -49,13 +50,12 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "BYTES",
         default: "auto",
-        help: "Memory for all data and indexes, such as 512mb or 8gb; the pool takes up to an eighth and \
-               8 MiB more. `auto` is half of RAM, or of what the container or service may have, or of \
-               what the medium has if that is less, and no more than has room beside the log; as much \
-               as fits on a devdax device. \
-               CONFIG SET maxmemory changes it: on a lone node until the next start, in a cluster \
-               for all nodes and for good, and what a new cluster's first leader was started with \
-               holds until then",
+        help: "Memory limit for all data and indexes, such as 512mb or 8gb; the pool uses up to \
+               an eighth plus 8 MiB more. `auto` is half of the smallest of RAM, the container's \
+               or service's limit and the storage capacity, capped at what fits beside the log; \
+               on a devdax device, as much as fits. CONFIG SET maxmemory changes it: until \
+               restart on a standalone node, permanently for all nodes in a cluster. A new \
+               cluster starts with its first leader's value",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -70,9 +70,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "BYTES",
         default: "auto",
-        help: "Memory that the node can count on for a pool on a disk; it sets no limit. Once the pool \
-               takes more than three quarters of it, the pages that commands need are fetched \
-               together. `auto` is all RAM, or what the container or service may have",
+        help: "RAM expected to be available to a disk-backed pool; not a limit. Once the pool \
+               exceeds three quarters of it, the pages that commands need are prefetched in \
+               batches. `auto` is all RAM, or the container's or service's limit",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -87,11 +87,12 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "POLICY",
         default: "noeviction",
-        help: "What goes when the pool is full: nothing (noeviction: writes answer OOM, deletes \
-               work), or keys by last use, frequency, both, last write or at random, of all (allkeys-lru, \
-               allkeys-lfu, allkeys-lrfu, allkeys-lrm, allkeys-random) or of those with a TTL (volatile-lru, \
-               volatile-lfu, volatile-lrfu, volatile-lrm, volatile-random, volatile-ttl). In a cluster the leader's \
-               counts and CONFIG SET changes one node's: give all of them the same",
+        help: "Eviction policy when the pool is full: noeviction (writes fail with OOM, deletes \
+               work), or evict by recency, frequency, both, last write or at random, among all \
+               keys (allkeys-lru, allkeys-lfu, allkeys-lrfu, allkeys-lrm, allkeys-random) or \
+               those with a TTL (volatile-lru, volatile-lfu, volatile-lrfu, volatile-lrm, \
+               volatile-random, volatile-ttl). In a cluster the leader's policy applies, and \
+               CONFIG SET changes only one node: use the same value on all",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -106,7 +107,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "N",
         default: "5",
-        help: "Keys to look at for each that is evicted, 1 to 64: more choose better and slower",
+        help: "Keys sampled per eviction, 1 to 64: higher is more accurate but slower",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -121,8 +122,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "BYTES",
         default: "auto",
-        help: "Room for artifacts in --dir, beside --memory. `auto` is what the pool leaves of the medium; under \
-               /dev/shm at most seven eighths of RAM less the pool",
+        help: "Capacity for artifacts in --dir, in addition to --memory. `auto` is the storage \
+               left over by the pool; under /dev/shm at most seven eighths of RAM minus the pool",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -137,8 +138,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "PATH",
         default: "",
-        help: "Directories for the artifacts that were read longest ago when --dir has no room, the fastest \
-               first; with commas between them or given several times",
+        help: "Cold-tier directories for the least recently read artifacts when --dir is full, \
+               fastest first; comma-separated or repeated",
         change: Change::AtStart,
         several: true,
         set: |s, text| {
@@ -157,8 +158,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "WHEN",
         default: "always",
-        help: "always: a write is answered when the medium has it. everysec: on files, answered \
-               from the page cache and synced each second, so power loss may take the last second",
+        help: "always: a write is acknowledged once it is on storage. everysec: on files, it is \
+               acknowledged from the page cache and synced every second, so a power failure can \
+               lose the last second",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -192,8 +194,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "yes|no",
         default: "no",
-        help: "When loading Redis's files, leave out what Cairn cannot hold, such as the data of modules, and \
-               log it",
+        help: "When loading Redis's files, skip and log unsupported data, such as module types",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -208,8 +209,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "yes|no",
         default: "auto",
-        help: "Also write an RDB file in --dir at SAVE, BGSAVE, the `save` points and an orderly stop, for backup \
-               jobs and for Redis. `auto` does so once Redis's files were found there, or such a file was written",
+        help: "Also write an RDB file in --dir at SAVE, BGSAVE, the `save` points and a clean \
+               shutdown, for backup jobs and for Redis. `auto` does so once Redis's files were \
+               found there, or such a file was written",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -224,9 +226,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "MS",
         default: "auto",
-        help: "Milliseconds between commits of the pool in the background, which bound what a \
-               restart of the machine replays. `auto` is 500 on memory, and on files eight times what \
-               the commit before took, 100 at least and 1000 at most; up to 5000 while clients keep writing",
+        help: "Milliseconds between background checkpoints of the pool, which bound log replay \
+               after a reboot. `auto` is 500 on memory; on files, eight times the previous \
+               checkpoint's duration, between 100 and 1000; up to 5000 under sustained writes",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -241,9 +243,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "N",
         default: "auto",
-        help: "Commit sooner after so many write operations: more make writes cheaper, and leave more \
-               of the pool to be freed. `auto` is 200000 on files; on memory it goes by how much of \
-               the pool they leave to be freed",
+        help: "Checkpoint early after this many write operations: higher values make writes \
+               cheaper but leave more pool space to reclaim. `auto` is 200000 on files; on memory \
+               it depends on the space awaiting reclamation",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -258,9 +260,9 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "MIB",
         default: "200",
-        help: "MiB a second at which the pool is read and checked after a start, in the background; \
-               later passes take twenty times as long. Until the first is through, whatever a read \
-               or write meets is checked. 0 never scrubs, and always checks",
+        help: "Rate of the background scrub after startup, in MiB per second; later passes take \
+               twenty times as long. Until the first pass completes, data is verified on access. \
+               0 disables scrubbing and always verifies on access",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -275,7 +277,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "N",
         default: "16",
-        help: "Number of databases that SELECT reaches, 1 to 15; or 16 and more, for any number below 2^31",
+        help: "Number of databases available to SELECT, 1 to 15; 16 or more allows any index \
+               below 2^31",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -290,8 +293,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Storage,
         value_name: "yes|no",
         default: "no",
-        help: "Give APPROXIMATE YES to the HNSW and SVS-VAMANA fields that are defined through this node: searches \
-               are much faster, and may miss a few neighbours",
+        help: "Apply APPROXIMATE YES to the HNSW and SVS-VAMANA fields that are defined through \
+               this node: searches are much faster, and may miss a few neighbours",
         change: Change::Live,
         several: false,
         set: |s, text| {

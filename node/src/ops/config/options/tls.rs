@@ -13,8 +13,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "PORT",
         default: "0",
-        help: "TCP port where the Redis protocol is spoken under TLS, with --tls-cert-file and \
-               --tls-key-file; 0 is none. --port 0 leaves this one alone",
+        help: "TCP port for the Redis protocol over TLS; requires --tls-cert-file and \
+               --tls-key-file. 0 disables it. Add --port 0 for TLS only",
         change: Change::AtStart,
         several: false,
         set: |s, text| {
@@ -29,8 +29,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "FILE",
         default: "",
-        help: "PEM file with the certificate that clients are shown, and what leads to its authority. \
-               A new one in its place is taken within a minute, and at once by CONFIG SET",
+        help: "PEM file with the certificate chain presented to clients. A replaced file is \
+               reloaded within a minute, or immediately by CONFIG SET",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -76,7 +76,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "FILE",
         default: "",
-        help: "PEM file with the authorities whose certificates clients may have",
+        help: "PEM file with the CA certificates that verify clients",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -91,7 +91,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "PATH",
         default: "",
-        help: "Directory of such files, all of which are read",
+        help: "Directory of CA certificate files, all of which are loaded",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -106,8 +106,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "yes|no|optional",
         default: "yes",
-        help: "Whether clients must have a certificate of --tls-ca-cert-file, are asked for none, or may \
-               have one. A password is asked for all the same",
+        help: "Whether a client certificate signed by --tls-ca-cert-file is required, not \
+               requested, or optional. Password authentication still applies",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -122,7 +122,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "\"TLSv1.2 TLSv1.3\"",
         default: "",
-        help: "Versions of TLS that are spoken; empty is both. Older ones are broken and not there",
+        help: "Enabled TLS versions; empty enables both. Older versions are insecure and \
+               unsupported",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -137,8 +138,8 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "NAME:NAME",
         default: "",
-        help: "Cipher suites for TLS 1.2 by their names in OpenSSL, the preferred first; empty is all \
-               that there are, each of which is sound",
+        help: "TLS 1.2 cipher suites by OpenSSL name, in order of preference; empty enables all \
+               supported suites, which are all secure",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -153,7 +154,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "NAME:NAME",
         default: "",
-        help: "The same for TLS 1.3",
+        help: "TLS 1.3 cipher suites, in the same format",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -168,7 +169,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "yes|no",
         default: "no",
-        help: "Choose by this node's order of cipher suites, not by the client's",
+        help: "Prefer this node's cipher suite order to the client's",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -183,8 +184,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "yes|no",
         default: "yes",
-        help: "Let clients that come back resume their session, which spares both the costly part of a \
-               handshake",
+        help: "Enable TLS session resumption, so that reconnecting clients skip the full handshake",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -199,7 +199,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "N",
         default: "20480",
-        help: "Sessions that are kept for that, 1 to 1000000, of some hundred bytes each",
+        help: "Maximum cached TLS sessions, 1 to 1000000; each uses a few hundred bytes",
         change: Change::Live,
         several: false,
         set: |s, text| {
@@ -214,7 +214,7 @@ pub(super) const ROWS: &[OptionRow] = &[
         group: Group::Tls,
         value_name: "SECONDS",
         default: "300",
-        help: "For how long",
+        help: "Lifetime of a cached TLS session",
         change: Change::Live,
         several: false,
         set: |s, text| {

@@ -180,8 +180,8 @@ fn serve_socket_only(settings: &mut Settings) -> Result<(), &'static str> {
 fn disable_command(settings: &mut Settings, args: &[String]) -> Result<(), String> {
     let [name, new_name] = args else { return Err("it takes a command and \"\"".to_owned()) };
     if !new_name.is_empty() {
-        return Err("a command cannot have another name: forbid the command by renaming it to \"\", or by the \
-                    rules of a user"
+        return Err("a command cannot be renamed: forbid the command by renaming it to \"\", or by \
+                    ACL rules"
             .to_owned());
     }
     let spec = lookup(name.as_bytes()).ok_or("there is no such command")?;
@@ -194,7 +194,7 @@ fn value_for(row: &OptionRow, directive: &Directive, dir: &Path) -> Result<Strin
     let takes_several =
         row.several || row.value_name.contains(' ') || row.name == "cluster-slot-stats-enabled";
     if directive.args.is_empty() || directive.args.len() > 1 && !takes_several {
-        return Err("it takes one value; quote a value that is empty or has blanks".to_owned());
+        return Err("it takes one value; quote a value that is empty or contains spaces".to_owned());
     }
     let value = directive.args.join(" ");
     let is_path =
@@ -218,7 +218,7 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
     let kept = settings.kept.set(name, &value);
     let reason = if name == "user" {
         if directive.args.first().is_some_and(|user| user.contains(char::is_whitespace)) {
-            return Err("a name has no blanks: give the name and each rule as a word".to_owned());
+            return Err("a name cannot contain spaces: give the name and each rule as a word".to_owned());
         }
         settings.users.push(directive.clone());
         return Ok(());
@@ -247,7 +247,7 @@ fn apply_other(settings: &mut Settings, directive: &Directive) -> Result<(), Str
         return Err("no such directive is known: correct it, or leave it out".to_owned());
     };
     if has_stray_words(directive, &value) {
-        return Err("stray words follow it: give each option apart, and a file first".to_owned());
+        return Err("stray words follow it: give each option separately, and a file first".to_owned());
     }
     if !settings.redis_files.apply(name, &value)? {
         settings.needless.entry(reason).or_default().insert(name.to_owned());

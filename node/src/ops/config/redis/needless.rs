@@ -4,9 +4,9 @@
 use cairn_protocol::glob;
 
 pub(super) const ALREADY: &str = "Cairn does so by default";
-pub(super) const TUNING: &str = "Cairn has other internals";
+pub(super) const TUNING: &str = "Cairn's internals differ";
 pub(super) const ENCODINGS: &str =
-    "limits on encodings lie with the data, and CONFIG SET changes them";
+    "encoding limits are stored with the data, and CONFIG SET changes them";
 
 /// Each reason with the patterns of its directives. Source: CONFIG GET of Redis 8.8 and Valkey 9.1.
 const ROWS: &[(&str, &str)] = &[

@@ -221,7 +221,7 @@ impl Connection {
         }
         if count.min(artifact.len_bytes.saturating_sub(offset)) > READ_BYTES_MAX {
             return Err(format!(
-                "ERR one CAIRN.READ answers {READ_BYTES_MAX} bytes at most: read it in pieces"
+                "ERR one CAIRN.READ returns {READ_BYTES_MAX} bytes at most: read it in chunks"
             )
             .into());
         }
@@ -263,7 +263,7 @@ fn checked_key(key: &[u8]) -> Result<&[u8], String> {
     match key.len() {
         ..=KEY_MAX => Ok(key),
         len => Err(format!(
-            "ERR the key of an artifact has {KEY_MAX} bytes at most, and this one has {len}"
+            "ERR an artifact's key is limited to {KEY_MAX} bytes, and this one has {len}"
         )),
     }
 }

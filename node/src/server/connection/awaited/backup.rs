@@ -112,7 +112,7 @@ async fn next_of_pools(shared: &Shared, pools: &mut TakenPools) -> Result<Option
             tokio::time::sleep(backup.took() * rests).await;
             let (backup, replica) = (Arc::clone(backup), Arc::clone(shared.first_replica()));
             let piece = tokio::task::spawn_blocking(move || backup.next(&replica)).await;
-            piece.map_err(|_| "it failed inside; see the server's log")?
+            piece.map_err(|_| "internal error; see the server's log")?
         }
         TakenPools::Spread(backup) => {
             tokio::time::sleep(backup.took() * rests).await;

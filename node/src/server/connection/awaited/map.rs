@@ -21,8 +21,8 @@ use crate::server::connection::thread::Scratch;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::replica::Replica;
 
-const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which only the Unix socket can: connect to the path \
-                         that INFO server has as unixsocket";
+const NOT_LOCAL: &str = "ERR CAIRN.MAP passes a descriptor, which requires the Unix socket: \
+                         connect to the path that INFO server reports as unixsocket";
 
 /// The result of a lookup in the local replica.
 enum Look {
@@ -163,8 +163,8 @@ impl Connection {
             shared.mapped.reserve((source, len_bytes), Room { bytes, files }, clock::now());
         reserved.map_err(|short| match short {
             Short::Bytes => format!(
-                "OOM a mapped value is a copy that counts towards 'maxmemory', and there is no room for \
-                 {len_bytes} more bytes: unmap others, or raise the limit"
+                "OOM a mapped value is a copy that counts towards 'maxmemory', and there is no \
+                 space for {len_bytes} more bytes: unmap others, or raise the limit"
             ),
             Short::Files => "ERR mapped values and clients together have reached 'maxclients'".to_owned(),
         })

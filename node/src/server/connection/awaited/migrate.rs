@@ -109,8 +109,8 @@ impl Connection {
                 tries += 1;
                 if tries == TRIES {
                     return Err(Refusal::Told(
-                        "ERR the keys were changed each time that they had been sent: they are here \
-                         still, and the target instance has an older state of them"
+                        "ERR the keys were modified during every transfer attempt: they are still \
+                         here, and the target instance has an older version of them"
                             .to_owned(),
                     ));
                 }

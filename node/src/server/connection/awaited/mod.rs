@@ -40,7 +40,7 @@ use crate::shard::batch::{Batch, Ran, error_code};
 use crate::shard::pinned_read::PinnedRoot;
 
 const NOBODY_TOOK_OVER: &str =
-    "nobody took over: the others are away, or not in step yet (see CAIRN.RAFT STATUS)";
+    "no node took over: the others are down or lagging (see CAIRN.RAFT STATUS)";
 
 impl Connection {
     /// Runs a server command that cannot run inline. All earlier requests must have finished.
@@ -212,8 +212,8 @@ impl Connection {
             notifications::listen(&shared);
             out.truncate(from);
             Writer::new(out, self.session.proto).error_text(
-                "ERR this node does not hear of all changes: a shard that it has no replica of is led by a \
-                 node of an older build, which has to be upgraded first",
+                "ERR this node is not notified of all changes: a shard that it has no replica of \
+                 is led by a node with an older build, which has to be upgraded first",
             );
         }
     }

@@ -57,7 +57,7 @@ fn name(argv: Argv<'_>) -> Result<Vec<u8>, WireError> {
     let name = argv.get(2).unwrap_or_default();
     if name.starts_with(MOMENTS) {
         return Err(WireError::Static(
-            "ERR names that begin like this one are those of backups: choose another",
+            "ERR names with this prefix are reserved for backups: choose another",
         ));
     }
     // With no existing snapshots, this validates only the name.

@@ -11,7 +11,7 @@ use crate::server::commands::Save;
 use crate::server::connection::{Connection, Gone};
 use crate::server::rdb::{self, PANICKED, Running};
 
-const NOT_SYNCED: &str = "the medium did not take what was written: see the log";
+const NOT_SYNCED: &str = "the data could not be written to storage: see the log";
 /// Redis sends empty lines while it prepares a snapshot, so that neither the client nor a proxy times out.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: u64 = 256 << 10;

@@ -68,7 +68,8 @@ impl Connection {
             name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(byte));
         if !is_plain || !database_name::is_of_database(&database_name::of_tenant(name)) {
             return Err(WireError::Static(
-                "ERR a tenant's name has up to 127 letters, digits and signs of _-. and at least one letter",
+                "ERR a tenant's name has up to 127 letters, digits and characters from _-. and at \
+                 least one letter",
             ));
         }
         if self.thread.settings().databases < CLASSIC {

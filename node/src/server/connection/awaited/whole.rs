@@ -8,7 +8,7 @@ use cairn_protocol::slot_map::Unit;
 use crate::server::connection::{Connection, Gone};
 use crate::shard::batch::Batch;
 
-const NOT_WHOLE: &str = "ERR a value could not be read whole: send the command again";
+const NOT_WHOLE: &str = "ERR a value could not be read completely: send the command again";
 
 /// Why such a command failed.
 pub(super) enum Refusal {

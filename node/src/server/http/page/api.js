@@ -11,7 +11,7 @@ export async function request(path, options) {
     throw new Error('This node does not answer. Is it down?');
   });
   if (answer.ok) return answer.json();
-  const why = answer.status === 401 ? 'This node wants a password: load the page again.' : await answer.text();
+  const why = answer.status === 401 ? 'This node requires a password: reload the page.' : await answer.text();
   throw Object.assign(new Error(why), { isTooLong: answer.status === 413 });
 }
 
@@ -41,7 +41,7 @@ export const call = async (...words) => valueOf((await batch([words]))[0]);
 /// Executes a change. Database 0 is another one for a user with another home, so the login must still be the page's.
 export async function write(...words) {
   const { user, home } = await request('/api/session');
-  if (user !== session.user || home !== session.home) throw new Error('Your user or its home is another one now, so nothing was changed. Load the page again.');
+  if (user !== session.user || home !== session.home) throw new Error('Your user or its home has changed, so nothing was modified. Reload the page.');
   return call(...words);
 }
 

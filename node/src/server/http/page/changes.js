@@ -9,7 +9,7 @@ const nameField = () => el('label', {}, 'Name', el('input', { name: 'name', requ
 
 const snapshot = (state) => confirm({
   title: `Take a snapshot of ${state.title}?`,
-  body: [el('p', {}, 'You can compare with it, and go back to it.', state.keep > 0 && ` Only the newest ${state.keep} stay.`), nameField()],
+  body: [el('p', {}, 'You can compare with it, and roll back to it.', state.keep > 0 && ` Only the newest ${state.keep} are kept.`), nameField()],
   action: 'Take snapshot',
   async act({ name }) {
     await write(state.id, 'CAIRN.DB', 'SNAPSHOT', encode(name));
@@ -36,7 +36,7 @@ async function onSnapshot(command, state, origin) {
 
 const rollback = (state, origin) => confirm({
   title: `Roll ${origin.title} back to ${state.title}?`,
-  body: el('p', {}, 'All changes since then are lost, unless a later snapshot has them. Snapshots and branches stay.'),
+  body: el('p', {}, 'All changes since then are lost, unless a later snapshot has them. Snapshots and branches are kept.'),
   action: 'Roll back',
   isDangerous: true,
   async act() {
@@ -47,7 +47,7 @@ const rollback = (state, origin) => confirm({
 
 const drop = (state, origin) => confirm({
   title: `Drop the snapshot ${state.title}?`,
-  body: el('p', {}, `${origin.title} keeps its keys, and can no longer go back to this snapshot.`),
+  body: el('p', {}, `${origin.title} keeps its keys, and can no longer roll back to this snapshot.`),
   action: 'Drop',
   isDangerous: true,
   async act() {
@@ -58,7 +58,7 @@ const drop = (state, origin) => confirm({
 
 const forget = (state, origin) => confirm({
   title: `Forget ${state.title}?`,
-  body: el('p', {}, 'The branch goes with its snapshots. Changes that were not merged are lost.'),
+  body: el('p', {}, 'The branch and its snapshots are deleted. Changes that were not merged are lost.'),
   action: 'Forget',
   isDangerous: true,
   async act() {

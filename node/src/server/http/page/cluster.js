@@ -27,12 +27,12 @@ export function problemsOf(status) {
 export function verdict(status, problems) {
   const of = (kind) => problems.filter((problem) => problem.kind === kind).length;
   const leader = status.nodes.find((node) => node.leads);
-  const lead = leader ? `${leader.address} leads` : 'nobody leads';
+  const lead = leader ? `${leader.address} leads` : 'no leader';
   const who = status.is_cluster
-    ? `${plural(status.nodes.length, 'node', 'nodes')}, ${status.has_majority ? lead : 'no majority answers'}`
-    : 'one node, alone';
-  if (of('bad')) return `${plural(of('bad'), 'thing needs', 'things need')} you now: ${who}.`;
-  if (of('warning')) return `It works, with ${plural(of('warning'), 'warning', 'warnings')}: ${who}.`;
+    ? `${plural(status.nodes.length, 'node', 'nodes')}, ${status.has_majority ? lead : 'no quorum'}`
+    : 'one standalone node';
+  if (of('bad')) return `${plural(of('bad'), 'problem needs', 'problems need')} attention: ${who}.`;
+  if (of('warning')) return `Available, with ${plural(of('warning'), 'warning', 'warnings')}: ${who}.`;
   return `All is well: ${who}.`;
 }
 
@@ -60,33 +60,33 @@ function nodeCard(node, { is_cluster: isCluster, has_majority: hasMajority }) {
   const cache = report.cache || {};
   const reads = cache.keyspace_hits + cache.keyspace_misses;
   const [, commands, , , cpu] = last(node);
-  const [badge, kind] = !node.answers ? ['Does not answer', 'silent']
-    : node.leads && isCluster ? ['Leads', 'leads']
-    : !isCluster ? ['Alone', 'follows']
-    : !hasMajority ? ['Waits for a majority', 'follows']
-    : node.is_voter ? ['Follows', 'follows'] : ['Being filled', 'follows'];
+  const [badge, kind] = !node.answers ? ['Unreachable', 'silent']
+    : node.leads && isCluster ? ['Leader', 'leads']
+    : !isCluster ? ['Standalone', 'follows']
+    : !hasMajority ? ['Waiting for quorum', 'follows']
+    : node.is_voter ? ['Follower', 'follows'] : ['Syncing', 'follows'];
   const rows = [
     ['Lag', isCluster ? lagOf(node) : null],
     ['Silent for', node.answers || number(node.silent_ms) == null ? null : span(node.silent_ms / 1000)],
   ];
   if (node.report) {
     rows.push(
-      ['Commands a second', count(commands)],
+      ['Commands per second', count(commands)],
       ['Memory', `${bytes(memory.live)} of ${bytes(memory.limit)}`],
       ['Hits', reads > 0 ? `${(100 * cache.keyspace_hits / reads).toFixed(1)} %` : null],
       ['Evicted', cache.evicted_keys > 0 ? `${count(cache.evicted_keys)}, unused for ${span(cache.evicted_keys_idle_ms / cache.evicted_keys / 1000)}` : null],
-      ['Waited for room', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
+      ['Waited for memory', cache.room_waits > 0 ? `${micros(cache.room_wait_usec)} in ${plural(cache.room_waits, 'wait', 'waits')}` : null],
       ['Log', number(report.log_bytes) == null ? null : bytes(report.log_bytes)],
       ['Disk', report.disk ? `${bytes(report.disk.free)} free of ${bytes(report.disk.total)}` : null],
-      ['Processors busy', number(cpu) == null ? null : `${cores(cpu)} of ${count(report.processors)}`],
+      ['CPU cores busy', number(cpu) == null ? null : `${cores(cpu)} of ${count(report.processors)}`],
       ['Clients', count(report.clients)],
-      ['Running for', span(report.uptime_seconds)],
+      ['Uptime', span(report.uptime_seconds)],
       ['On', `${text(report.medium)}, version ${text(report.version)}`]);
   }
   return el('article', { class: `card ${kind}` },
     el('header', {}, el('h3', {}, node.address), el('span', { class: `badge ${kind}` }, badge)),
     el('dl', {}, rows.filter(([, value]) => value != null).map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)))),
-    node.answers || !hasMajority || number(node.silent_ms) != null ? null : el('p', {}, 'The node that leads now has never heard from it.'),
+    node.answers || !hasMajority || number(node.silent_ms) != null ? null : el('p', {}, 'The current leader has never heard from it.'),
     node.is_own ? (isCluster ? el('p', { class: 'quiet' }, 'This page comes from this node.') : null)
       : /^http:\/\//.test(node.console) ? el('p', {}, el('a', { href: node.console }, `Console of ${node.address}`)) : null);
 }
@@ -102,9 +102,9 @@ function shardTable({ layout, nodes }) {
   const shards = list(layout.shards).filter((shard) => shard.shard !== 0 || shard.keys > 0);
   const slots = (shard) => number(shard.slots_held) ?? list(shard.slots).reduce((sum, run) => sum + run[1] - run[0] + 1, 0);
   const coming = shards.reduce((sum, shard) => sum + (number(shard.coming) || 0), 0);
-  const columns = [['Shard'], ['Keys', 'number'], ['Memory', 'number'], ['Slots', 'number'], ['Led by'], ['Also on', 'quiet']];
+  const columns = [['Shard'], ['Keys', 'number'], ['Memory', 'number'], ['Slots', 'number'], ['Leader'], ['Followers', 'quiet']];
   return el('div', { class: 'card' },
-    layout.is_moving && coming ? el('p', {}, `Keys are on their way: of ${plural(coming, 'slot or database', 'slots and databases')} not all have arrived.`) : null,
+    layout.is_moving && coming ? el('p', {}, `Migrating keys: ${plural(coming, 'slot or database', 'slots and databases')} remaining.`) : null,
     table(columns, shards.map((shard) => [
       text(shard.shard),
       count(shard.keys),

@@ -11,7 +11,7 @@ function kinds(status) {
   if (!all.length) return el('p', { class: 'quiet' }, 'None yet.');
   const time = all.reduce((sum, one) => sum + one.us, 0);
   all.sort((a, b) => b.slow_us - a.slow_us);
-  const columns = [['Command'], ['Calls', 'number'], ['On average', 'number'], ['99 of 100 within', 'number'], ['Share of the time', 'number']];
+  const columns = [['Command'], ['Calls', 'number'], ['Average', 'number'], ['99 of 100 within', 'number'], ['Share of the time', 'number']];
   return el('div', { class: 'card' }, table(columns, all.slice(0, 12).map((one) =>
     [el('code', {}, text(one.name).toUpperCase().replace('|', ' ')), count(one.calls), micros(one.us / Math.max(one.calls, 1)), micros(one.slow_us), `${count(100 * one.us / Math.max(time, 1))} %`])));
 }
@@ -21,7 +21,7 @@ function clients(status) {
   if (reports(status, 'clients_by_name').includes(null)) return withheld('CLIENT LIST');
   if (!told.length) return el('p', { class: 'quiet' }, 'None are connected.');
   told.sort((a, b) => b.waiting - a.waiting || b.count - a.count);
-  const columns = [['Clients'], ['From'], ['User'], ['Connections', 'number'], ['Replies that wait', 'number'], ['Last asked'], ['Node', 'quiet']];
+  const columns = [['Clients'], ['From'], ['User'], ['Connections', 'number'], ['Pending replies', 'number'], ['Last command'], ['Node', 'quiet']];
   return el('div', { class: 'card' }, table(columns, told.slice(0, 12).map((one) =>
     [text(one.name) || 'without a name', text(one.from), text(one.user), count(one.count), bytes(one.waiting),
       [el('code', {}, text(one.last).toUpperCase().replace('|', ' ')), one.idle_ms >= 1000 ? `, ${span(one.idle_ms / 1000)} ago` : ', now'], one.address])));
@@ -33,7 +33,7 @@ function slowCommands(status) {
   if (status.nodes.some((node) => node.report?.slow === null)) return withheld('SLOWLOG GET');
   if (!all.length) return el('p', { class: 'quiet' }, 'None took longer than slowlog-log-slower-than.');
   return el('div', { class: 'card' }, el('table', { class: 'stack' },
-    el('thead', {}, el('tr', {}, ['Command', 'Took', 'When', 'Client', 'Node'].map((name) => el('th', { scope: 'col' }, name)))),
+    el('thead', {}, el('tr', {}, ['Command', 'Duration', 'When', 'Client', 'Node'].map((name) => el('th', { scope: 'col' }, name)))),
     el('tbody', {}, all.slice(0, 12).map((slow) => el('tr', {},
       el('td', { class: 'wide' }, el('code', {}, text(slow.command))),
       el('td', { class: 'whole' }, el('strong', {}, micros(slow.took_us))),
@@ -43,7 +43,7 @@ function slowCommands(status) {
 }
 
 export const commandsPage = (status) => [
-  section('kinds', 'Commands by kind, the slowest first', kinds(status)),
+  section('kinds', 'Commands by type, slowest first', kinds(status)),
   section('slow', 'Slow commands', slowCommands(status)),
   section('clients', 'Clients', clients(status)),
 ];

@@ -38,7 +38,7 @@ function change([part, ...values], isJson) {
   const name = part == null ? null : readable(String(part));
   const row = sides(isJson ? name?.replace(/\["([A-Za-z_]\w*)"\]/g, '.$1') : name, values.map((raw) => (raw == null ? null : readable(String(raw), VALUE_BYTES))));
   if (values.some((raw) => raw?.length > VALUE_BYTES)) row.append(quiet(`Only the first ${VALUE_BYTES >> 10} KiB are compared here.`));
-  else if (values[0] === values[1]) row.append(quiet('The text is the same. A deadline differs, or a file was replaced.'));
+  else if (values[0] === values[1]) row.append(quiet('The text is the same. A TTL differs, or a file was replaced.'));
   return row;
 }
 

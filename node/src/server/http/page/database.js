@@ -25,7 +25,7 @@ const summary = (state, origin) => facts(
   plural(state.keys, 'key', 'keys'),
   bytes(state.bytes),
   state.maxmemory > 0 && `its family holds ${bytes(state['family-bytes'])} of ${bytes(state.maxmemory)}`,
-  state['ttl-ms'] > 0 && `goes after ${span(state['ttl-ms'] / 1000)} without use`,
+  state['ttl-ms'] > 0 && `expires after ${span(state['ttl-ms'] / 1000)} without use`,
   state['schedule-seconds'] > 0 && `snapshots ${span(state['schedule-seconds'])} apart`);
 
 export async function databasePage(page, params) {

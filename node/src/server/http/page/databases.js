@@ -26,7 +26,7 @@ async function known(typed) {
 
 export async function databasesPage({ prefix = '' }) {
   const first = await known(encode(prefix));
-  const none = el('span', {}, prefix ? 'No name begins so. Case counts, and a number must be whole.' : 'There are no databases.');
+  const none = el('span', {}, prefix ? 'No name has this prefix. Names are case-sensitive, and numbers must match exactly.' : 'There are no databases.');
   // One busy agent's branches would bury all other databases.
   const isListed = (one) => (one.kind !== 'branch' || prefix.includes('/')) && !first.some(({ db }) => db === one.db);
   async function read(cursor) {

@@ -46,8 +46,8 @@ async function describe(db, index) {
   return [
     facts(plural(info.num_docs, 'document', 'documents'), bytes(info.total_index_memory_sz_mb * 2 ** 20),
       [type === 'JSON' ? 'JSON at ' : 'hashes at ', code(`${prefixes.map((prefix) => readable(prefix)).join('*, ')}*`)],
-      info.aliases.length && `also called ${info.aliases.map((alias) => readable(alias)).join(', ')}`,
-      info.indexing && badge(`being filled: ${Math.floor(100 * info.percent_indexed)} %`, 'changed')),
+      info.aliases.length && `aliases: ${info.aliases.map((alias) => readable(alias)).join(', ')}`,
+      info.indexing && badge(`indexing: ${Math.floor(100 * info.percent_indexed)} %`, 'changed')),
     el('div', { class: 'fields' }, some(info.attributes, field)),
     failures(db, info['Index Errors']),
     info.advice && quiet(readable(info.advice, 1000)),
@@ -58,7 +58,7 @@ async function describe(db, index) {
 
 export async function indexesPage({ id: db }) {
   const all = (await call(db, 'FT._LIST')).sort(byName);
-  if (!all.length) return empty('This database has no indexes. ', code('FT.CREATE'), ' makes one.');
+  if (!all.length) return empty('This database has no indexes. ', code('FT.CREATE'), ' creates one.');
   const card = (index) => el('section', { class: 'card' }, el('h3', {}, readable(index)), later(() => describe(db, index)));
   return el('div', { class: 'cards' }, some(all, card, 10));
 }

@@ -73,7 +73,7 @@ function plot(title, explanation, all, words, least = 10) {
     svg('svg', { class: 'plot', viewBox: `0 0 ${WIDE} ${HIGH}`, 'aria-hidden': 'true' }, grid, times,
       lines.map((line) => svg('path', { class: line.style, d: path(line.points) }))),
     !lines.length ? el('p', { class: 'quiet' }, chosen === SPANS.today ? 'None yet: there is a point every five minutes.' : 'None yet.') : el('table', {},
-      el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Node'), el('th', { scope: 'col', class: 'number' }, 'Now'), el('th', { scope: 'col', class: 'number' }, 'Highest'))),
+      el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Node'), el('th', { scope: 'col', class: 'number' }, 'Now'), el('th', { scope: 'col', class: 'number' }, 'Peak'))),
       el('tbody', {}, lines.map(row))));
 }
 
@@ -88,11 +88,11 @@ function choice(id, title) {
 export function loadPage(status) {
   const commands = status.nodes.reduce((sum, node) => sum + (number(last(node)[1]) || 0), 0);
   const head = el('div', { class: 'choice' }, el('h2', { id: 'plots-title' }, chosen.title),
-    el('div', { role: 'group', 'aria-label': 'Time shown' }, choice('lately', '5 minutes'), choice('today', '24 hours')));
+    el('div', { role: 'group', 'aria-label': 'Time range' }, choice('lately', '5 minutes'), choice('today', '24 hours')));
   const plots = el('div', { id: 'plots' },
-    plot(`${count(commands)} commands a second`, 'By the node that clients sent them to', linesOf(status, 1), count),
-    plot('Writes', '99 of 100 were agreed on and safe within', linesOf(status, 3), micros),
-    plot('Reads', '99 of 100 were answered within, by the leader', linesOf(status, 2), micros),
-    plot('Processors', 'How many the node kept busy', linesOf(status, 4), cores, 1));
+    plot(`${count(commands)} commands per second`, 'By receiving node', linesOf(status, 1), count),
+    plot('Writes', 'p99 latency until committed and durable', linesOf(status, 3), micros),
+    plot('Reads', 'p99 latency at the leader', linesOf(status, 2), micros),
+    plot('CPU', 'Cores in use', linesOf(status, 4), cores, 1));
   return el('section', {}, head, plots);
 }

@@ -74,7 +74,7 @@ async function ask() {
     fill('updated', `As of ${answeredAt}`);
     showFigures();
   } catch (error) {
-    headline(error.message + (answeredAt ? ` The figures are of ${answeredAt}.` : ''), 'bad', '!');
+    headline(error.message + (answeredAt ? ` Last updated at ${answeredAt}.` : ''), 'bad', '!');
   }
 }
 

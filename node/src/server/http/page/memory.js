@@ -9,10 +9,10 @@ function memory(report) {
   const { limit, live, snapshots, dead, used, policy, mapped, artifacts } = report?.memory || {};
   const sum = (live || 0) + (snapshots || 0) + (dead || 0);
   const parts = [
-    ['live', 'Data and their indexes', live || 0],
-    ['kept', 'Held by snapshots alone', snapshots || 0],
-    ['dead', 'Free in a moment', dead || 0],
-    ['loose', 'Gaps between blocks', Math.max(0, (used || 0) - sum)],
+    ['live', 'Data and indexes', live || 0],
+    ['kept', 'Retained by snapshots', snapshots || 0],
+    ['dead', 'Being reclaimed', dead || 0],
+    ['loose', 'Fragmentation', Math.max(0, (used || 0) - sum)],
   ];
   const taken = parts.reduce((all, [, , size]) => all + size, 0);
   parts.push(['free', 'Free', Math.max(0, (limit || 0) - taken)]);
@@ -28,7 +28,7 @@ function memory(report) {
   const bar = el('div', { class: 'bar', 'aria-hidden': 'true' }, parts.map(([name, , size]) => el('span', { class: name, 'data-share': (100 * size / whole).toFixed(2) })));
   return el('div', { class: 'card' },
     el('p', {}, `${bytes(live)} of ${bytes(limit)} (${Math.round(100 * (live || 0) / (limit || 1))} %). `,
-      el('span', { class: 'quiet' }, policy === 'noeviction' ? 'When it is full, writes are refused.' : `When it is full, keys go: ${text(policy)}.`)),
+      el('span', { class: 'quiet' }, policy === 'noeviction' ? 'When it is full, writes are refused.' : `When it is full, keys are evicted: ${text(policy)}.`)),
     bar,
     el('div', { class: 'two' },
       el('table', {}, el('tbody', {}, parts.map(([name, words, size]) =>
@@ -36,7 +36,7 @@ function memory(report) {
       databases.length ? el('table', {},
         el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Keys'), el('th', { scope: 'col', class: 'number' }, 'All'), el('th', { scope: 'col', class: 'number' }, 'Expiring'))),
         el('tbody', {}, databases)) : el('p', { class: 'quiet' }, 'There are no keys.')),
-    ...(beside.length ? [table([['Beside the pool'], ['Size', 'number']], beside.map(([words, size]) => [words, bytes(size)]))] : []));
+    ...(beside.length ? [table([['Outside the pool'], ['Size', 'number']], beside.map(([words, size]) => [words, bytes(size)]))] : []));
 }
 
 function holders(status) {
@@ -50,10 +50,10 @@ function holders(status) {
   const heaviest = (all) => all.sort((a, b) => b.bytes - a.bytes).slice(0, 12);
   if (!sum('all')) return el('p', { class: 'quiet' }, 'There are no keys.');
   const seen = sum('seen') < sum('all')
-    ? `Estimated from ${count(sum('seen'))} of ${count(sum('all'))} keys so far; more are looked at while this page is open.`
+    ? `Estimated from ${count(sum('seen'))} of ${count(sum('all'))} keys so far; more are sampled while this page is open.`
     : `Of all ${count(sum('all'))} keys.`;
   return el('div', { class: 'card' }, el('p', { class: 'quiet' }, seen), el('div', { class: 'two' },
-    table([['Keys that begin with'], ['Keys', 'number'], ['Memory', 'number']], heaviest(beginnings).map((one) =>
+    table([['Key prefix'], ['Keys', 'number'], ['Memory', 'number']], heaviest(beginnings).map((one) =>
       [one.name ? el('code', {}, `${text(one.name)}…`) : 'anything else', count(one.keys), bytes(one.bytes)])),
     table([['Largest keys'], ['Type', 'whole'], ['Database', 'number'], ['Memory', 'number']], heaviest(largest).map((one) =>
       [el('code', {}, text(one.key)), text(one.type), text(one.db), bytes(one.bytes)]))),
@@ -65,9 +65,9 @@ function snapshotList(status, report) {
   // Where the data are spread, each node knows its part, and the status has the sum.
   const all = list(status.snapshots ?? report?.snapshots);
   if (report?.snapshots === null) return withheld('CAIRN.SNAPSHOT LIST');
-  if (!all.length) return el('p', { class: 'quiet' }, 'None. ', el('code', {}, 'CAIRN.SNAPSHOT CREATE name'), ' keeps this moment of the data, to go back to.');
+  if (!all.length) return el('p', { class: 'quiet' }, 'None. ', el('code', {}, 'CAIRN.SNAPSHOT CREATE name'), ' takes a snapshot that you can roll back to.');
   return el('div', { class: 'card' }, el('table', {},
-    el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Name'), el('th', { scope: 'col' }, 'Taken'), el('th', { scope: 'col', class: 'number' }, 'Data then'))),
+    el('thead', {}, el('tr', {}, el('th', { scope: 'col' }, 'Name'), el('th', { scope: 'col' }, 'Taken'), el('th', { scope: 'col', class: 'number' }, 'Data size'))),
     el('tbody', {}, all.map((one) => el('tr', {},
       el('th', { scope: 'row' }, text(one.name)), el('td', {}, number(one.taken_ms) == null ? '' : moment(one.taken_ms)), el('td', { class: 'number' }, bytes(one.live)))))));
 }
@@ -76,7 +76,7 @@ export function memoryPage(status) {
   const own = status.nodes.find((node) => node.is_own)?.report;
   return [
     section('memory', 'Memory', memory(own)),
-    section('holders', 'What the memory is full of', holders(status)),
+    section('holders', 'Memory breakdown', holders(status)),
     section('snapshots', 'Snapshots of all data', snapshotList(status, own)),
   ];
 }

@@ -26,7 +26,7 @@ function versionsOf(raw) {
 
 const askToSwitch = ({ db, key, raw }, name) => confirm({
   title: `Switch ${nameOf(key)} to ${visible(name)}?`,
-  body: el('p', {}, 'All readers get this version from now on. The other versions stay.'),
+  body: el('p', {}, 'All readers get this version from now on. The other versions are kept.'),
   action: 'Switch',
   async act() {
     const catalog = parseMarked(decode(raw));
@@ -45,7 +45,7 @@ async function version(model, { name, id, files, is_whole: isWhole, isCurrent })
     stats[at] ? facts(bytes(stats[at].bytes), stats[at].tier === 'none' ? 'on other nodes' : `${stats[at].tier} tier`) : quiet('missing'));
   const summary = [
     el('strong', {}, visible(name)), ' ', isCurrent && badge('current', 'added'),
-    isWhole ? missing > 0 && badge(`${missing} missing`, 'removed') : badge('not whole', 'changed'), ' ',
+    isWhole ? missing > 0 && badge(`${missing} missing`, 'removed') : badge('incomplete', 'changed'), ' ',
     el('span', { class: 'quiet' }, `${plural(files.length, 'file', 'files')} · ${bytes(stats.reduce((sum, stat) => sum + (stat?.bytes ?? 0), 0))}`),
   ];
   return el('div', { class: 'version' }, fold(summary, () => some(files, file, 10), isCurrent),

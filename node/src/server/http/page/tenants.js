@@ -9,7 +9,7 @@ import { badge, code, link, quiet, section, table, withheld } from './widgets.js
 const COUNTS = [
   ['connections', 'Connections', count],
   ['operations', 'Commands', count],
-  ['cpu_us', 'Processor time', micros],
+  ['cpu_us', 'CPU time', micros],
   ['bytes_in', 'In', bytes],
   ['bytes_out', 'Out', bytes],
   ['refusals', 'Refusals', count],
@@ -33,11 +33,11 @@ function accounts(status) {
   const told = reports(status, 'tenants');
   if (told.includes(null)) return withheld('CAIRN.TENANT LIST');
   const all = merged(told, (one) => text(one.name), add);
-  if (!all.length) return quiet('No tenant has been at work. ', code('cairn tenant create name'), ' makes one.');
+  if (!all.length) return quiet('No tenant has been active. ', code('cairn tenant create name'), ' creates one.');
   all.sort((a, b) => !a.at_limit - !b.at_limit || b.cpu_us - a.cpu_us || byName(text(a.name), text(b.name)));
   const figures = ['Memory', 'Limit', ...COUNTS.map(([, title]) => title)].map((title) => [title, 'number']);
   return el('div', { class: 'card' },
-    quiet('Each node reports its busiest and largest tenants, and those at a limit. ', code('cairn tenant info name'), ' has the whole account of any.'),
+    quiet('Each node reports its busiest and largest tenants, and those at a limit. ', code('cairn tenant info name'), ' shows the full usage of any tenant.'),
     table([['Tenant'], ...figures], all.map(row)));
 }
 

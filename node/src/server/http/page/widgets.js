@@ -91,7 +91,7 @@ export function paged({ first = '0', read, render, none, step = 50, order, kind 
       const items = waiting.slice(0, step);
       rows.append(...await render(items));
       waiting = waiting.slice(step);
-      if (cursor != null || waiting.length) put(foot, !items.length && quiet('Nothing new was found so far.'), button(items.length < step ? 'Search on' : 'Show more', more));
+      if (cursor != null || waiting.length) put(foot, !items.length && quiet('Nothing new was found so far.'), button(items.length < step ? 'Continue searching' : 'Show more', more));
       else put(foot, !rows.hasChildNodes() && empty(none));
     } catch (error) {
       put(foot, failure(error), button('Try again', more));

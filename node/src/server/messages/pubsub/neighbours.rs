@@ -189,7 +189,7 @@ impl Neighbour {
         }
         if outgoing.bytes > 0 && outgoing.bytes + item.len() > HELD_BYTES_MAX {
             tracing::warn!(
-                "node {} takes what clients publish too slowly: {} bytes for it are dropped",
+                "node {} receives published messages too slowly: {} bytes for it are dropped",
                 self.node,
                 outgoing.bytes
             );

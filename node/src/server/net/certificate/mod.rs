@@ -121,12 +121,12 @@ impl Certificate {
         match self.take(settings) {
             Ok(false) => said.failed.clear(),
             Ok(true) => {
-                tracing::info!("a new certificate for clients was read, and is used from now on");
+                tracing::info!("reloaded the TLS certificate for clients");
                 *said = Said::default();
             }
             // The files may be in the middle of an update.
             Err(why) if why != said.failed => {
-                tracing::warn!("the certificate for clients was not read anew: {why}");
+                tracing::warn!("cannot reload the TLS certificate for clients: {why}");
                 said.failed = why;
             }
             Err(_) => {}
@@ -134,8 +134,8 @@ impl Certificate {
         let Some(days) = self.days_left().filter(|days| *days <= WARN_DAYS) else { return };
         if said.days.replace(days) != Some(days) {
             tracing::warn!(
-                "the certificate in {} is good for {days} more days, then no client believes this node: \
-                 put another one in its place, it is read while the node runs",
+                "the certificate in {} expires in {days} days, after which clients will reject \
+                 this node: replace the file, which is reloaded without a restart",
                 path_text(&settings.cert_file)
             );
         }
@@ -205,7 +205,7 @@ impl Files {
 
     fn used(self, settings: &TlsSettings) -> Result<Used, String> {
         for why in &self.passed_over {
-            tracing::warn!("passed over in --tls-ca-cert-dir: {why}");
+            tracing::warn!("skipped in --tls-ca-cert-dir: {why}");
         }
         let digest = self.digest();
         let provider = Arc::new(provider(settings)?);
@@ -219,7 +219,7 @@ impl Files {
                 for authority in self.authorities {
                     roots
                         .add(authority)
-                        .map_err(|error| format!("an authority for clients is refused: {error}"))?;
+                        .map_err(|error| format!("invalid CA certificate for clients: {error}"))?;
                 }
                 let roots = Arc::new(roots);
                 let usual = WebPkiClientVerifier::builder_with_provider(
@@ -285,7 +285,7 @@ fn authorities(
     found.dedup();
     if found.is_empty() {
         return Err(format!(
-            "--tls-auth-clients {} needs the authorities of their certificates: give \
+            "--tls-auth-clients {} needs CA certificates to verify clients: give \
              --tls-ca-cert-file or --tls-ca-cert-dir, or --tls-auth-clients no",
             settings.auth_clients.name()
         ));
@@ -362,7 +362,7 @@ fn suites(
             || word.strip_prefix(['!', '-']).is_some_and(|kind| NONE_OF.contains(&kind)))
         {
             return Err(format!(
-                "--{option} '{word}' is no suite by its name; there are {}",
+                "--{option} '{word}' is not a cipher suite name; supported: {}",
                 names()
             ));
         }
@@ -371,7 +371,7 @@ fn suites(
         chosen.extend(there.iter().map(|(suite, _)| *suite));
     }
     if chosen.is_empty() {
-        return Err(format!("--{option} names none of what there is: {}", names()));
+        return Err(format!("--{option} names nothing that is supported; choose from: {}", names()));
     }
     Ok(chosen)
 }
@@ -384,8 +384,8 @@ fn versions(given: &str) -> Result<Vec<&'static SupportedProtocolVersion>, Strin
             "tlsv1.2" => &TLS12,
             _ => {
                 return Err(format!(
-                    "--tls-protocols '{word}' is not spoken: there are TLSv1.2 and TLSv1.3, and older \
-                     ones are broken (RFC 8996)"
+                    "--tls-protocols '{word}' is not supported: use TLSv1.2 or TLSv1.3; older \
+                     versions are insecure (RFC 8996)"
                 ));
             }
         });

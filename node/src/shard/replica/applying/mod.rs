@@ -190,7 +190,7 @@ fn failed_at(replica: &Replica, index: u64, fatal: &Fatal) -> GroupError {
 /// Halts the replica because entry `index` cannot be applied, and returns the error.
 fn halted_at(replica: &Replica, index: u64, why: &dyn std::fmt::Display) -> GroupError {
     let reason =
-        format!("log entry {index} could not be applied: {why}; this shard serves no more writes");
+        format!("log entry {index} could not be applied: {why}; this shard no longer accepts writes");
     replica.halt(reason.clone());
     GroupError { reason }
 }

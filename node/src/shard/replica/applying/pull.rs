@@ -34,7 +34,7 @@ struct Pieces<'r> {
 
 impl Pieces<'_> {
     fn ask(&self, step: BackupStep) -> Result<Bytes, String> {
-        let transport = self.replica.transport().ok_or("this node is alone")?;
+        let transport = self.replica.transport().ok_or("this node is standalone")?;
         let request = Request::Forward(Ask::Backup { id: self.id, step }.into());
         let (to, shard) = (self.from, self.replica.shard);
         let call = Call { to, class: Class::Snapshot, shard, request, deadline: STEP_WITHIN };
@@ -66,7 +66,7 @@ pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: Log
     }
     replica.leave_in_flight();
     let what = replica.among_shards();
-    tracing::warn!("node {from} has applied log entry {upto}{what}: its pool is taken");
+    tracing::warn!("node {from} has applied log entry {upto}{what}: starting a full sync from it");
     let (executor, replica) = (&replica.executor, Arc::clone(replica));
     let take = move || {
         let imported = fetch_pool(&replica, from, upto)?;
@@ -75,8 +75,8 @@ pub(super) async fn take_pool_of(replica: &Arc<Replica>, from: NodeId, upto: Log
         replica.put_in_place(imported)
     };
     let taken = executor.aside(take).await;
-    let taken = taken.unwrap_or_else(|| Err("it failed inside".to_owned()));
-    taken.inspect_err(|why| tracing::error!("the pool of node {from} was not taken: {why}")).is_ok()
+    let taken = taken.unwrap_or_else(|| Err("internal error".to_owned()));
+    taken.inspect_err(|why| tracing::error!("the full sync from node {from} failed: {why}")).is_ok()
 }
 
 fn fetch_pool(replica: &Replica, from: NodeId, upto: LogIndex) -> Result<Imported, String> {

@@ -176,8 +176,8 @@ impl Failures {
         }
         let Failure { at, reason, .. } = failure;
         let reason = format!(
-            "{at} could not be applied ({reason}), and the log has no room to say so: free space there and \
-             start the node again"
+            "{at} could not be applied ({reason}), and the log has no space to record that: free \
+             space there and start the node again"
         );
         replica.stop(reason.clone());
         Err(GroupError { reason })
@@ -336,8 +336,9 @@ impl Replica {
         let stands = self.failures.stands.lock();
         let (Failure { at, reason, .. }, _) = stands.as_ref()?;
         Some(format!(
-            "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied it, or for \
-             all that have led since to fail there too: start those that are down, or see `cairn repair`",
+            "{at}{} cannot be applied: {reason}; the shard waits for a member that has applied \
+             it, or for all later leaders to fail there too: start those that are down, or see \
+             `cairn repair`",
             self.among_shards()
         ))
     }
@@ -375,7 +376,8 @@ pub(super) fn go_back(replica: &Replica, failure: &Failure) {
         if let Err(why) = gone_back.unwrap_or_else(|error| Err(error.to_string())) {
             // The in-memory state lacks acknowledged writes and must not be served.
             eprintln!(
-                "cairn: shard {} cannot go back to {}: {why}; nothing is lost: start the node again",
+                "cairn: shard {} cannot roll back to {}: {why}; nothing is lost: start the node \
+                 again",
                 replica.shard, failure.at
             );
             std::process::exit(EXIT_BROKEN);

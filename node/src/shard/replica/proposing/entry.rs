@@ -55,7 +55,7 @@ impl Proposer {
             let mut batch = submission.batch();
             if !replica.may_log(batch.engine_version()) {
                 drop((batch, held.take()));
-                refuse(&submission, "ERR another node has yet to be upgraded");
+                refuse(&submission, "ERR another node has not been upgraded yet");
                 continue;
             }
             if batch.needs_trial() {

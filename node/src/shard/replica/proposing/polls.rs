@@ -48,7 +48,7 @@ impl Proposer {
         });
         let mut is_unchanged = rehearsed.unwrap_or(false);
         if let Err(damage) = engine.end_trial() {
-            replica.halt(format!("{damage}; this shard serves no more writes"));
+            replica.halt(format!("{damage}; this shard no longer accepts writes"));
             is_unchanged = false;
         }
         if is_attempt {

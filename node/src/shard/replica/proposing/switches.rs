@@ -50,8 +50,8 @@ impl Proposer {
             return before_ms;
         }
         tracing::warn!(
-            "the clock was {} s ahead and is set back: keys that were given a time to live meanwhile \
-             live longer by that",
+            "the clock was {} s ahead and is set back: TTLs set in the meantime expire that much \
+             later",
             (before_ms - wall_ms) / 1000
         );
         self.ahead_since = None;

@@ -73,7 +73,7 @@ impl Proposer {
         }
         let taken = before.since(&engine);
         if let Err(damage) = engine.end_trial() {
-            replica.halt(format!("{damage}; this shard serves no more writes"));
+            replica.halt(format!("{damage}; this shard no longer accepts writes"));
         }
         let submissions = tried.submissions;
         if submissions.is_empty() {

@@ -302,7 +302,7 @@ impl Scripting {
             let run = move || executing.scripting.run_long(&executing, &script, at, evicts);
             let how = replica.executor.aside(run).await.unwrap_or_else(|| {
                 replica.scripting.overtake(&replica);
-                How::Refused("ERR the script failed inside; see the node's log".to_owned())
+                How::Refused("ERR the script failed with an internal error; see the node's log".to_owned())
             });
             *replica.scripting.long.ended.lock() = Some(Ended { submission, at, term, how });
             replica.scripting.long.has_ended.store(true, Ordering::SeqCst);
@@ -397,7 +397,7 @@ fn end_trial(replica: &Replica) -> bool {
     drop(engine);
     replica.end_long_work();
     if let Err(damage) = ended {
-        replica.halt(format!("{damage}; this shard serves no more writes"));
+        replica.halt(format!("{damage}; this shard no longer accepts writes"));
     }
     was_on_trial
 }

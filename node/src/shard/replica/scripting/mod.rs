@@ -142,7 +142,7 @@ impl Scripting {
     ) -> Result<Option<u64>, WireError> {
         match self.permit.get() {
             Some(permit) => permit(view, user, command, is_tried),
-            None => Err(WireError::NoPerm("nobody knows what this user may do".to_owned())),
+            None => Err(WireError::NoPerm("this user's permissions are unknown".to_owned())),
         }
     }
 
@@ -188,7 +188,7 @@ impl Scripting {
 /// Returns the error reply for a script that could not complete.
 pub(super) fn why_not(fatal: &Fatal) -> String {
     match &fatal.source {
-        StoreError::TooLong { .. } => format!("ERR {}; nothing of it was written", fatal.source),
+        StoreError::TooLong { .. } => format!("ERR {}; nothing was written", fatal.source),
         StoreError::Refused(reply) => reply.clone(),
         StoreError::Panicked(_) => PANICKED.to_owned(),
         _ => format!("CORRUPT {fatal}"),

@@ -373,7 +373,7 @@ fn a_peer_that_restarts_says_so_and_is_reached_again() {
     let _b = restart(2, there);
     let outcome = call.join().expect("a thread");
     assert!(
-        matches!(&outcome, Err(CallError::Broken { why, .. }) if why == "it was started anew"),
+        matches!(&outcome, Err(CallError::Broken { why, .. }) if why == "it was restarted"),
         "{outcome:?}"
     );
     // It did not have to wait for the idle timeout, nor for the deadline.
